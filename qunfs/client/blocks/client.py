@@ -12,8 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from statistics import median_low
 from typing import Any
 
-import trio
-
+from qunfs.base.concurrency import gather
 from qunfs.client.blocks.dispatcher import FEW, Dispatcher
 from qunfs.client.blocks.pacing import Pacer
 from qunfs.client.blocks.request_queue import SILENT_S, BlockJob
@@ -114,14 +113,12 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
                 await self._ask(server, Verb.USAGE, time_ns=messages.WATCH)
                 replies_needed -= 1
             if not replies_needed:
-                nursery.cancel_scope.cancel()
+                scope.cancel()
 
-        with move_on_if_stalled(SILENT_S):
+        with move_on_if_stalled(SILENT_S) as scope:
             if len(self._client.left) < replies_needed:
                 await self.first_connections(SILENT_S)
-            async with trio.open_nursery() as nursery:
-                for server in range(self._cluster.n):
-                    nursery.start_soon(ask, server)
+            await gather(ask, range(self._cluster.n))
 
     def statistics(self) -> dict[str, int]:
         """Return the request and traffic counters since the client started."""

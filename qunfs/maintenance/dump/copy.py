@@ -27,17 +27,17 @@ from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, En
 from qunfs.objects.writer_notes import loss_note_only
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
 
-_SCHEMA: Final = (
-    "CREATE TABLE copied (id INTEGER PRIMARY KEY, attributes BLOB, target BLOB)",
-    "CREATE TABLE xattr (id INTEGER, name BLOB, value BLOB, PRIMARY KEY (id, name)) WITHOUT ROWID",
-    "CREATE TABLE tree (id INTEGER PRIMARY KEY, dir INTEGER, name BLOB, depth INTEGER)",
-    "CREATE INDEX level ON tree (depth)",
-    "CREATE TABLE links (id INTEGER PRIMARY KEY, count INTEGER)",
-    "CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER)",
-    "CREATE TABLE unlinked (id INTEGER PRIMARY KEY)",
-    "CREATE TABLE own (id BLOB, key BLOB, value BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID",
-    "CREATE TABLE register (line BLOB, is_of_program INTEGER)",
-)
+_SCHEMA: Final = """
+CREATE TABLE copied (id INTEGER PRIMARY KEY, attributes BLOB, target BLOB);
+CREATE TABLE xattr (id INTEGER, name BLOB, value BLOB, PRIMARY KEY (id, name)) WITHOUT ROWID;
+CREATE TABLE tree (id INTEGER PRIMARY KEY, dir INTEGER, name BLOB, depth INTEGER);
+CREATE INDEX level ON tree (depth);
+CREATE TABLE links (id INTEGER PRIMARY KEY, count INTEGER);
+CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER);
+CREATE TABLE unlinked (id INTEGER PRIMARY KEY);
+CREATE TABLE own (id BLOB, key BLOB, value BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID;
+CREATE TABLE register (line BLOB, is_of_program INTEGER);
+"""
 _NAMED: Final = """
 FROM tree t CROSS JOIN entry e ON e.dir = t.id CROSS JOIN object o ON o.id = e.obj WHERE o.directory AND o.state = 1
 """
@@ -91,10 +91,7 @@ def _row_of(attributes: fattr3) -> bytes:
 class NamespaceCopy(ScanDatabase):
     """A scan database that also holds attributes, extended attributes, symlink targets and root hashes."""
 
-    def __init__(self, n: int) -> None:
-        super().__init__(n)
-        for statement in _SCHEMA:
-            self._db.execute(statement)
+    _more_schema = _SCHEMA
 
     # ---- recording objects
 

@@ -33,11 +33,6 @@ from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
 from qunfs.protocol.model.quorum import QuorumSystem
 
-
-def _silent(_text: str) -> None:
-    """Show no progress."""
-
-
 _POLL_S: Final = 0.3
 
 
@@ -54,7 +49,7 @@ class Check:
     service: MetadataService
     contents: Path | None = None
     repair: bool = False
-    on_progress: Callable[[str], None] = _silent
+    on_progress: Callable[[str], None] = lambda _text: None
     open_folder: Callable[[Path], ContentStore] = ContentStore
     on_contradiction: Callable[[int, str], None] = lambda _server, _detail: None
     """Called with a replica's number, and what differed, as soon as it is proven to contradict the others."""

@@ -9,10 +9,11 @@ from typing import Final, Protocol
 
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.evidence import Finding
-from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, Kind, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
@@ -67,12 +68,18 @@ async def histories_of(
         if not patient and quorums.contains_quorum(mask_of(answered)):
             scope.deadline = min(scope.deadline, deadline_for_rest(began, _AFTER_QUORUM_S))
 
-    async with trio.open_nursery() as nursery:
-        scope = nursery.cancel_scope
-        began = trio.current_time()
-        for server in servers:
-            nursery.start_soon(query, server)
+    began = trio.current_time()
+    with trio.CancelScope() as scope:
+        await gather(query, servers)
     return [{} if quorums.exceeds_malevolent(mask) else one for one, mask in zip(shown, reaped, strict=True)]
+
+
+def holders_of[T](shown: Mapping[int, T]) -> dict[T, int]:
+    """Return the mask of the servers that have shown each value."""
+    holders: dict[T, int] = {}
+    for server, value in shown.items():
+        holders[value] = holders.get(value, 0) | 1 << server
+    return holders
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
@@ -80,15 +87,10 @@ def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
 
     That is so if a quorum's histories end in the same record, and it is not the barrier with which a repair begins.
     """
-    holders: dict[Candidate, int] = {}
-    for server, history in histories.items():
-        holders[history.latest] = holders.get(history.latest, 0) | 1 << server
+    holders = holders_of({server: history.latest for server, history in histories.items()})
     return any(record.kind is not Kind.BARRIER and quorums.contains_quorum(mask) for record, mask in holders.items())
 
 
-def newest_agreed(quorums: QuorumSystem, versions: Mapping[int, LogicalTimestamp]) -> LogicalTimestamp:
-    """Return the newest of the replicas' versions that more than b of them have, or else the initial one."""
-    holders: dict[LogicalTimestamp, int] = {}
-    for server, lt in versions.items():
-        holders[lt] = holders.get(lt, 0) | 1 << server
+def newest_agreed(quorums: QuorumSystem, holders: Mapping[LogicalTimestamp, int]) -> LogicalTimestamp:
+    """Return the newest version whose mask in ``holders`` has more than b replicas, or else the initial one."""
     return max((lt for lt, mask in holders.items() if quorums.exceeds_malevolent(mask)), default=ZERO_TIMESTAMP)

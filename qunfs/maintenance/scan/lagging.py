@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from qunfs.base.concurrency import gather
-from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of, newest_agreed
+from qunfs.maintenance.scan.histories import TOGETHER, Replicas, histories_of, holders_of, newest_agreed
 from qunfs.maintenance.scan.object_lists import ObjectListComparison
 from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -85,7 +85,7 @@ class LaggingReplicas:
 
     def _behind(self, obj: int, heads: dict[int, LogicalTimestamp]) -> int:
         """Return the bitmap of the preferred replicas that lack the newest version that more than b replicas have."""
-        newest = newest_agreed(self._quorums, heads)
+        newest = newest_agreed(self._quorums, holders_of(heads))
         behind = mask_of([server for server, lt in heads.items() if lt < newest])
         return behind & self._comparison.preferred(obj)
 

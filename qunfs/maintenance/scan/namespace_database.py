@@ -13,7 +13,6 @@ lists.
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from types import TracebackType
 from typing import Any, Final, Self
 
 from qunfs.base.formatting import plain
@@ -65,21 +64,22 @@ class ScanDatabase:
     root.
     """
 
+    _more_schema = ""
+    """The script that creates the tables of a subclass."""
+
     def __init__(self, n: int) -> None:
         self._n = n
         self._db = sqlite3.connect("", isolation_level=None)
         self._db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         self._db.execute("PRAGMA journal_mode = OFF")
-        self._db.executescript(_SCHEMA)
+        self._db.executescript(_SCHEMA + self._more_schema)
         # The transaction is never committed, because the data is only needed during the scan.
         self._db.execute("BEGIN")
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._db.close()
 
     def rows(self, query: str, *values: object) -> list[Any]:

@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base.concurrency import gather
 from qunfs.base.formatting import quoted
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
@@ -45,12 +46,10 @@ async def require_no_loss(core: QuClient) -> None:
             status = await core.server_status(server, TIMEOUT_S)
         statuses[server] = status
         if has_quorum():
-            nursery.cancel_scope.cancel()
+            scope.cancel()
 
-    with trio.move_on_after(_WAIT_S):
-        async with trio.open_nursery() as nursery:
-            for server in range(cluster.n):
-                nursery.start_soon(ask, server)
+    with trio.move_on_after(_WAIT_S) as scope:
+        await gather(ask, range(cluster.n))
     if is_lost(cluster.quorums, statuses):
         raise NamespaceLost(cluster)
     if not has_quorum():

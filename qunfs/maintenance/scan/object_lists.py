@@ -23,7 +23,7 @@ import trio
 from qunfs.base.causes import FEW_REPLICAS
 from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
-from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, newest_agreed
+from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, holders_of, newest_agreed
 from qunfs.objects.ids import is_valid
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
@@ -241,13 +241,8 @@ class ObjectListComparison:
 
         ``heard`` has the replicas whose lists cover this id, which are at least a quorum.
         """
-        newest = ZERO_TIMESTAMP
-        by_version: dict[LogicalTimestamp, int] = {}
-        for server, listed in listings.items():
-            by_version[listed.lt] = by_version.get(listed.lt, 0) | 1 << server
-        for lt, mask in by_version.items():
-            if lt > newest and self._quorums.exceeds_malevolent(mask):
-                newest = lt
+        by_version = holders_of({server: listed.lt for server, listed in listings.items()})
+        newest = newest_agreed(self._quorums, by_version)
         is_rare = not self._quorums.contains_repairable(by_version[max(by_version)])
         if is_rare and len(self.unseen) < _UNSEEN_MAX and any(listed.present for listed in listings.values()):
             self.unseen.append(obj)
@@ -344,7 +339,7 @@ class ObjectListComparison:
         listings = await self.listings(obj)
         gone = {server: ZERO_TIMESTAMP for server in self.answering if server not in listings}
         gone |= {server: listed.lt for server, listed in listings.items() if not listed.present}
-        last = newest_agreed(self._quorums, gone)
+        last = newest_agreed(self._quorums, holders_of(gone))
         return [server for server, listed in sorted(listings.items()) if listed.present and listed.lt > last]
 
     async def listings(self, obj: int) -> dict[int, Listed]:

@@ -123,14 +123,14 @@ class SnapshotCreator:
         await self._begin(keep_s)
         cluster = self._holders.blocks.cluster
         try:
-            with cached_mirror(cluster, self._show_progress) as mirror:
+            with cached_mirror(cluster, self._survey.report) as mirror:
                 return await self._from_mirror(mirror)
         # The disk with the cached copy of the metadata may be full, so fall back to a temporary copy.
         except* sqlite3.Error:
             pass
         if self._taken is not None:
             return self._taken
-        with closing(Mirror(cluster.quorums, self._show_progress)) as mirror:
+        with closing(Mirror(cluster.quorums, self._survey.report)) as mirror:
             return await self._from_mirror(mirror)
 
     async def take_for_dump(self, keep_s: float, mirror: Mirror, is_consistent: bool) -> SnapshotResult:
@@ -221,7 +221,7 @@ class SnapshotCreator:
     async def _store_copy(self, copy: NamespaceCopy, is_consistent: bool, set_aside: int) -> SnapshotResult:
         """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""
         with closing(RowSorter()) as rows:
-            read = await LineGenerator(copy, rows.put, self._show_progress, is_consistent).give()
+            read = await LineGenerator(copy, rows.put, self._survey.report, is_consistent).give()
             read.set_aside = set_aside
             builder = TableBuilder(self._seal)
             until_ns = self._until_ns()
@@ -239,7 +239,7 @@ class SnapshotCreator:
                 self._survey.inventory.take_root(int.from_bytes(key[:ID_BYTES]), value)
             if self._is_store_due():
                 await self._store_nodes(until_ns)
-                self._show_progress(f"{self._stored_rows:,} rows stored")
+                self._survey.report(f"{self._stored_rows:,} rows stored")
 
     async def _finish(
         self, builder: TableBuilder, until_ns: int, read: DumpStats, size: int, local_files: int
@@ -322,6 +322,3 @@ class SnapshotCreator:
             if listing.name == name:
                 return Snapshot(listing, head)
         raise LocalError("the snapshot expired or was dropped as soon as it was taken")
-
-    def _show_progress(self, text: str) -> None:
-        self._survey.progress(text, 0, 0)

@@ -17,17 +17,17 @@ from qunfs.client.blocks import tree
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.net.blocks.names import HOLE
 
-_SCHEMA: Final = (
-    "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",
-    """CREATE TABLE block (name BLOB, depth INTEGER, parent BLOB, above INTEGER,
-        PRIMARY KEY (name, depth, parent, above)) WITHOUT ROWID""",
-    "CREATE INDEX node ON block (depth, name) WHERE depth > 0",
-    "CREATE TABLE lost (name BLOB, depth INTEGER, PRIMARY KEY (name, depth)) WITHOUT ROWID",
-    "CREATE TABLE home (name BLOB PRIMARY KEY, volume BLOB) WITHOUT ROWID",
-    "CREATE TABLE changed (name BLOB PRIMARY KEY) WITHOUT ROWID",
-    "CREATE TABLE local (id INTEGER PRIMARY KEY)",
-    "CREATE TABLE unsettled (id INTEGER PRIMARY KEY)",
-)
+_SCHEMA: Final = """
+CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID;
+CREATE TABLE block (name BLOB, depth INTEGER, parent BLOB, above INTEGER,
+    PRIMARY KEY (name, depth, parent, above)) WITHOUT ROWID;
+CREATE INDEX node ON block (depth, name) WHERE depth > 0;
+CREATE TABLE lost (name BLOB, depth INTEGER, PRIMARY KEY (name, depth)) WITHOUT ROWID;
+CREATE TABLE home (name BLOB PRIMARY KEY, volume BLOB) WITHOUT ROWID;
+CREATE TABLE changed (name BLOB PRIMARY KEY) WITHOUT ROWID;
+CREATE TABLE local (id INTEGER PRIMARY KEY);
+CREATE TABLE unsettled (id INTEGER PRIMARY KEY);
+"""
 _DAMAGED_FILES: Final = """
 WITH RECURSIVE hurt (name, depth) AS (
     SELECT name, depth FROM lost UNION SELECT b.parent, b.above FROM hurt JOIN block b USING (name, depth))
@@ -39,10 +39,7 @@ _IDS_TOGETHER: Final = 1024
 class BlockInventory(ScanDatabase):
     """A scan database with additional tables for the files' roots and blocks."""
 
-    def __init__(self, n: int) -> None:
-        super().__init__(n)
-        for statement in _SCHEMA:
-            self._db.execute(statement)
+    _more_schema = _SCHEMA
 
     def take_root(self, obj: int, root: bytes, volume: int = 0) -> None:
         """Record a file's root hash, and the volume in which the file lies, if any."""

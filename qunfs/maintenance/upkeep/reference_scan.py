@@ -99,9 +99,7 @@ class ReferenceScan:
         """Fill the inventory's table ``listed``, and with ``settle`` also its table ``unsettled``."""
         await self.require_no_load()
         on_unsettled = self.inventory.take_unsettled if settle else None
-        comparison = ObjectListComparison(
-            self.core, self.holders.quorums, self._report, on_unsettled, everything=settle
-        )
+        comparison = ObjectListComparison(self.core, self.holders.quorums, self.report, on_unsettled, everything=settle)
         comparison.on_absent = lambda obj, _: self.absent.append(obj)
         await comparison.take(self.inventory.note_listed)
         return comparison
@@ -151,7 +149,7 @@ class ReferenceScan:
                 for copies in await self.holders.read(names):
                     self._note_node(copies.name, depth, copies.sealed)
                 done += len(names)
-                self._report(f"{done} lists of blocks read")
+                self.report(f"{done} lists of blocks read")
                 await self.rest()
 
     async def paths(self, objects: Sequence[int]) -> list[str]:
@@ -170,7 +168,7 @@ class ReferenceScan:
         return self.inventory.noted_files(most)
 
     async def _walk(self) -> None:
-        await Walk(self.core, self.inventory, self.holders.quorums.n, self._report).from_root()
+        await Walk(self.core, self.inventory, self.holders.quorums.n, self.report).from_root()
 
     async def require_no_load(self) -> None:
         """Raise LocalError while a dump is being loaded."""
@@ -213,7 +211,8 @@ class ReferenceScan:
         except OperationRefused as error:
             raise _unreadable(obj, str(error)) from error
 
-    def _report(self, text: str) -> None:
+    def report(self, text: str) -> None:
+        """Show progress whose total is unknown."""
         self.progress(text, 0, 0)
 
     def note_file(self, obj: int, attributes: fattr3, root: bytes) -> None:
