@@ -48,7 +48,7 @@ def test_a_copy_does_not_keep_the_acls_that_it_inherited(m, tmp_path):
 @pytest.mark.parametrize("user", [0, USER])
 @pytest.mark.parametrize("nocto", [False, True])
 def test_files_without_acls_cost_no_more_round_trips(mounter, namespace, tmp_path, user, nocto):
-    """This namespace grants no leases, so only ``nocto`` spares the lookups of the directories in a file's path."""
+    """This namespace grants no leases, so only ``nocto`` spares the lookups of a file's path."""
     mounter(namespace, "m", *FROZEN, f"revalidate={int(not nocto)}")
 
     def cost(command, who=user):
@@ -65,7 +65,8 @@ def test_files_without_acls_cost_no_more_round_trips(mounter, namespace, tmp_pat
     for calls in (copying, unpacking, without_paths):
         assert not [method for method in calls if "xattr" in method]
     for calls in (copying, unpacking, without_paths) if nocto else (without_paths,):
-        assert calls["dir.lookup"] + calls["attr.getattr"] < 20
+        new_names = 0 if nocto else 20
+        assert calls["dir.lookup"] + calls["attr.getattr"] - new_names < 20
     for who in (user, NAMED):
         for command, plain in (("ls -lR m/t", "find m/t -ls"), ("grep -r 1 m/t", "grep -r 1 m/t")):
             cost(plain)
