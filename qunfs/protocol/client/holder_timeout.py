@@ -6,6 +6,9 @@ gives up after one lease period without a heartbeat.  A malicious holder could s
 budget for such extensions, which new leases do not reset.  It is not charged while more than t servers are silent.
 
 Heartbeats do not renew the lease, so a holder has stopped relying on its copies whenever the wait ends.
+
+A holder that has kept others waiting writes through until that budget has refilled, which takes about ten times as
+long as they waited.  Another mount of the same client does not know that it is spent.
 """
 
 from typing import Final

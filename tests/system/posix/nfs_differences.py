@@ -1,4 +1,4 @@
-"""What differs from a plain directory where Linux has mounted ``qunfs nfs``; semantics.md says the same."""
+"""What differs from a plain directory where Linux has mounted ``qunfs nfs``; docs/guides/nfs.md says the same."""
 
 from typing import Final
 
