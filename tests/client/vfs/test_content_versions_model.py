@@ -92,9 +92,6 @@ class Queue(WriteBack):
     def is_unsent(self, obj):
         return any(obj == queued for queued, _ in self.undoings)
 
-    def has_dropped(self, obj, refused):
-        return self._dropped.get(obj, 0) > refused
-
     async def flush(self, obj=0):
         if self.undoings:
             self._before_sending()
