@@ -99,18 +99,15 @@ def sets_rights(member: Operation) -> bool:
 
 
 def takes_rights(member: Operation, old_row: bytes | None, new_row: bytes | None) -> bool:
-    """Return whether an update changes its object's owner, group, ACLs or mode, other than by adding permissions."""
+    """Return whether an update changes its object's owner, group, ACLs or mode, other than by letting more users in."""
     if member.method.startswith("dir.") or old_row is None or new_row is None:
         return False
     old = unpack_attributes(old_row)
     new = unpack_attributes(new_row)
-    only_grants = new.mode == old.mode | (new.mode & 0o777)
-    return not only_grants or (old.uid, old.gid, old.acl, old.default_acl) != (
-        new.uid,
-        new.gid,
-        new.acl,
-        new.default_acl,
-    )
+    has_same_users = (old.uid, old.gid, old.acl, old.default_acl) == (new.uid, new.gid, new.acl, new.default_acl)
+    # An ACL is ignored while its mask is empty, so a permission that is added there can shut a user out.
+    added = 0 if old.acl else new.mode & 0o777
+    return not has_same_users or new.mode != old.mode | added
 
 
 def _with_argument(member: Operation, argument: object) -> Operation:

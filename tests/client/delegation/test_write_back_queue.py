@@ -7,11 +7,14 @@ import pytest
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.types import nfsstat3
+from qunfs.objects.acl import ACCESS_NAME
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
 from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
+from qunfs.protocol.model.packing import pack
+from tests.support.acls import encode
 from tests.support.delegation_calls import (
     DIR,
     FILE,
@@ -68,6 +71,23 @@ def test_the_queue_records_what_takes_rights_away(holder: Actor, change: Call, r
     holder.flush()
     assert holder.knows(change)
     assert (holder.client.last_restriction > holder.client.backlog.done) == restricts
+
+
+def test_a_new_mask_can_take_rights_away(holder: Actor) -> None:
+    """User 9 may read like all others for as long as the mask is empty."""
+    shut_out = (ACCESS_NAME, encode("u::rw u:9: g:: m:: o::r"), 0)
+    assert holder.do(replace(setxattr(FILE, b""), argument=pack(shut_out))).ok
+    holder.flush()
+    assert holder.knows(chmod(FILE, 0o644))
+    assert holder.client.last_restriction > holder.client.backlog.done
+
+
+def test_an_inherited_journal_goes_once_it_is_sent(holder: Actor) -> None:
+    holder.do(link(FILE, DIR, b"second"))
+    successor = holder.restart()
+    assert successor.journal.records
+    assert successor.flush().error is None
+    assert not successor.journal.records
 
 
 def test_a_root_is_never_queued_without_its_blocks(holder: Actor) -> None:
