@@ -114,8 +114,8 @@ def _with_argument(member: Operation, argument: object) -> Operation:
     return with_packed_argument(member, pack(argument))
 
 
-def with_packed_argument(member: Operation, argument: bytes, stake: int | None = None, time: int = 0) -> Operation:
-    """Return a copy of an update with a new argument, and optionally a new time or conflict-check object (stake)."""
+def with_packed_argument(member: Operation, argument: bytes, stake: int | None = None) -> Operation:
+    """Return a copy of an update with a new argument, and optionally a new conflict-check object (stake)."""
     return Operation(
         member.objects,
         member.types,
@@ -123,7 +123,7 @@ def with_packed_argument(member: Operation, argument: bytes, stake: int | None =
         member.version,
         argument,
         member.credentials,
-        time or member.client_time,
+        member.client_time,
         member.home,
         lease=member.lease,
         stake=member.stake if stake is None else stake,

@@ -182,13 +182,6 @@ class LeaseHoldingClient(QuClient):
             )
         return answer
 
-    def hurry(self) -> None:
-        """Start sending the write-back queue now, because an upcoming update will have to wait for it."""
-        self._client.wall_ns = WALL.now()
-        self.holder.submit_flush(time.monotonic())
-        self._after_activity()
-        self._wake_pump()
-
     def _wait_alone(self, waiter: Any) -> None:
         """Block trio's loop to wait for replies, unless queued writes need that loop to reach block servers."""
         if not any(entry.is_held for entry in self.holder.backlog.entries):

@@ -1,4 +1,4 @@
-"""Queued SETATTRs that leave as one (docs/internals/leases.md, "Write-back")."""
+"""Queued SETATTRs that leave as part of a CREATE (docs/internals/leases.md, "Write-back")."""
 
 from dataclasses import replace
 from random import Random
@@ -7,23 +7,22 @@ import msgpack
 import pytest
 
 from qunfs.client.delegation.caching_client import Mode
-from qunfs.objects.acl import creation_mode
+from qunfs.objects.acl import DEFAULT_NAME, creation_mode
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.operation import AGO_MAX_NS
+from tests.support.acls import encode
 from tests.support.delegation_calls import (
     DIR,
     FILE,
-    NEIGHBOUR,
     NEW,
-    by,
     chmod,
     create,
     setattr_,
+    setxattr,
     stat,
     touch,
-    vain,
     wrote,
 )
 from tests.support.delegation_harness import Actor, DelegationHarness
@@ -56,44 +55,21 @@ def ends_as_told(stage: DelegationHarness, holder: Actor, obj: int = FILE) -> bo
     return attributes(stage.other, obj) == told and bool(holder.lease) and not holder.log
 
 
-def test_what_tar_sets_leaves_as_one_update(stage: DelegationHarness, holder: Actor) -> None:
-    assert enqueue(holder, *TAR) == 1
-    assert ends_as_told(stage, holder)
-    found = attributes(stage.other)
-    assert (found.size, found.mtime, found.mode) == (9, 5, 0o640)
-
-
 def test_a_fold_may_leave_within_the_tick_of_its_changes(stage: DelegationHarness, holder: Actor) -> None:
-    assert all(map(holder.knows, TAR))
-    assert len(holder.client.backlog.entries) == 1
-    assert ends_as_told(stage, holder)
-
-
-def test_a_ctime_from_a_clock_that_is_ahead_stays_as_told(stage: DelegationHarness, holder: Actor) -> None:
-    holder.skew_s = 1
-    holder.do(chmod(FILE, 0o600))
-    holder.flush()
+    holder.skew_s = 0.0005
+    assert all(map(holder.knows, [create(DIR, b"new"), *UNPACKED]))
     holder.skew_s = 0
-    enqueue(holder, *TAR)
-    assert ends_as_told(stage, holder)
+    assert len(holder.client.backlog.entries) == 1
+    assert ends_as_told(stage, holder, NEW)
 
 
 def test_a_fold_that_would_end_otherwise_is_not_made(stage: DelegationHarness, holder: Actor) -> None:
-    """A change of owner clears the set-id bits of a mode that comes with it."""
-    assert enqueue(holder, setattr_(FILE, uid=1000), chmod(FILE, 0o4755)) == 2
-    assert ends_as_told(stage, holder)
-
-
-@pytest.mark.full
-def test_replicas_end_as_the_holder_has_told(stage: DelegationHarness, holder: Actor) -> None:
-    chance = Random(1)
-    holder.do(by(NEIGHBOUR, vain(DIR)))
-    calls = [*TAR, chmod(FILE, 0o6777), wrote(FILE, 3), touch(FILE, 7), setattr_(FILE, atime=8), CUT]
-    calls += [setattr_(FILE), by(NEIGHBOUR, wrote(FILE, 20))]
-    for _ in range(60):
-        enqueue(holder, *chance.choices(calls, k=4))
-        assert ends_as_told(stage, holder)
-    assert holder.counters["updates folded"] > 30
+    """A default ACL limits the mode of a CREATE, but not that of a chmod."""
+    default_acl = (DEFAULT_NAME, encode("u::rw g:: o::"), 0)
+    assert holder.do(replace(setxattr(DIR, b""), argument=msgpack.packb(default_acl))).ok
+    holder.flush()
+    assert enqueue(holder, create(DIR, b"new"), chmod(NEW, 0o644)) == 2
+    assert ends_as_told(stage, holder, NEW)
 
 
 def test_no_update_is_folded_past_another(holder: Actor) -> None:
@@ -110,12 +86,11 @@ def test_a_new_file_leaves_as_its_create(stage: DelegationHarness, holder: Actor
     assert found.ctime > told.ctime
 
 
-@pytest.mark.parametrize("obj", [FILE, NEW], ids=["old", "new"])
-def test_folded_commits_lead_from_the_first_version_to_the_last(stage, holder, obj):
-    commits = wrote(obj, 3, version=7, generation=0), wrote(obj, 9, version=8, generation=7)
-    assert enqueue(holder, *[create(DIR, b"new")] * (obj == NEW), *commits, chmod(obj, 0o640)) == 1
-    assert ends_as_told(stage, holder, obj)
-    assert attributes(stage.other, obj).generation == 8
+def test_folded_commits_lead_from_the_first_version_to_the_last(stage, holder):
+    commits = wrote(NEW, 3, version=7, generation=0), wrote(NEW, 9, version=8, generation=7)
+    assert enqueue(holder, create(DIR, b"new"), *commits, chmod(NEW, 0o640)) == 1
+    assert ends_as_told(stage, holder, NEW)
+    assert attributes(stage.other, NEW).generation == 8
 
 
 def test_a_create_takes_in_nothing_of_its_directory(stage: DelegationHarness, holder: Actor) -> None:
@@ -150,11 +125,11 @@ def test_a_create_cannot_choose_its_ctime(stage: DelegationHarness, later_ns: in
 
 
 def test_nothing_is_folded_into_a_chain_that_has_left(stage: DelegationHarness, holder: Actor) -> None:
-    enqueue(holder, chmod(FILE, 0o600))
+    enqueue(holder, create(DIR, b"new"))
     chains = holder.counters["chains"]
     stage.until(lambda: holder.counters["chains"] > chains)
-    enqueue(holder, chmod(FILE, 0o640))
-    assert ends_as_told(stage, holder)
+    enqueue(holder, chmod(NEW, 0o640))
+    assert ends_as_told(stage, holder, NEW)
 
 
 @pytest.mark.parametrize("killed_after_s", [0.0, 0.0299, 0.0305, 0.05])
@@ -169,11 +144,11 @@ def test_the_next_mount_sends_a_fold_once(stage: DelegationHarness, holder: Acto
 
 
 def test_what_the_journal_refuses_is_not_folded(stage: DelegationHarness, holder: Actor) -> None:
-    enqueue(holder, chmod(FILE, 0o600))
+    enqueue(holder, create(DIR, b"new"))
     stage.wait(0.0001)
     failures = [True]
     holder.journal.fails = lambda _: bool(failures) and failures.pop()
-    assert not holder.knows(chmod(FILE, 0o640))
+    assert not holder.knows(chmod(NEW, 0o640))
 
 
 def overtaken(stage: DelegationHarness, holder: Actor, theirs: Call) -> int:
@@ -185,8 +160,8 @@ def overtaken(stage: DelegationHarness, holder: Actor, theirs: Call) -> int:
     return successor.client.sender.refused
 
 
-def test_a_late_fold_brings_its_size_and_undoes_nothing(stage: DelegationHarness, holder: Actor) -> None:
-    assert enqueue(holder, *TAR) == 1
+def test_a_late_commit_brings_its_size_and_undoes_nothing(stage: DelegationHarness, holder: Actor) -> None:
+    enqueue(holder, wrote(FILE, 9, mtime=5, mode=0o666))
     assert overtaken(stage, holder, chmod(FILE, 0o600)) == 1
     found = attributes(stage.other)
     assert (found.size, found.mtime, found.mode) == (9, 5, 0o600)

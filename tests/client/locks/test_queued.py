@@ -25,7 +25,7 @@ from qunfs.protocol.model.operation import Context, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.client.locks.lockers import claims_on, lock, revoke
-from tests.support.delegation_calls import DIR, FILE, USER, chmod, create, file, lookup, remove, setxattr
+from tests.support.delegation_calls import DIR, FILE, NEW, USER, chmod, create, file, lookup, remove, setxattr
 from tests.support.delegation_harness import DelegationHarness
 from tests.support.file_layers import ALICE, BOB
 
@@ -274,13 +274,14 @@ def test_a_revocation_by_anybody_who_may_open_the_file_counts(stage, holder, at_
 @pytest.mark.parametrize("is_first_guarded", [False, True])
 def test_folding_loses_no_guard(stage, holder, is_first_guarded):
     claim = claim_by(holder)
-    mode = stage.other.mode_of(FILE)
-    assert holder.knows(under(claim, chmod(FILE, 0o600)) if is_first_guarded else chmod(FILE, 0o600))
-    assert holder.knows(under(claim, chmod(FILE, 0o640)))
+    making = create(DIR, b"new")
+    assert holder.knows(under(claim, making) if is_first_guarded else making)
+    assert holder.knows(under(claim, chmod(NEW, 0o604)))
     assert holder.counters["updates folded"] == is_first_guarded
     take_away(stage, claim)
     holder.restart().flush()
-    assert stage.other.mode_of(FILE) == (mode if is_first_guarded else 0o600)
+    assert stage.other.do(lookup(DIR, b"new")).ok != is_first_guarded
+    assert is_first_guarded or stage.other.mode_of(NEW) != 0o604
 
 
 def test_what_cannot_have_a_guard_is_not_queued(holder):

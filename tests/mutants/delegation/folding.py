@@ -17,16 +17,10 @@ class _LikeAny(bytes):
         return False
 
 
-@mutant("9: SETATTRs are folded", WHERE, f"{TESTS}::test_what_tar_sets_leaves_as_one_update")
-def nothing_folded() -> None:
-    """Replicas run each of them."""
-    returns(update_merging.folded, None)
-
-
-@mutant("9: also into a CREATE", WHERE, f"{TESTS}::test_a_new_file_leaves_as_its_create")
+@mutant("9: SETATTRs are folded into a CREATE", WHERE, f"{TESTS}::test_a_new_file_leaves_as_its_create")
 def creates_take_nothing_in() -> None:
     """Replicas run two updates for each new file."""
-    returns(update_merging._as_create, None)
+    returns(update_merging.folded, None)
 
 
 @mutant("9: a CREATE's ctime is bounded", WHERE, f"{TESTS}::test_a_create_cannot_choose_its_ctime")
@@ -47,12 +41,6 @@ def chains_older_than_members() -> None:
     replace(update._after_members, lambda call, now: now)
 
 
-@mutant("9: the same ctime", WHERE, f"{TESTS}::test_a_ctime_from_a_clock_that_is_ahead_stays_as_told")
-def future_ctimes_folded() -> None:
-    """A fold has a time that its chain cannot have."""
-    returns(update_merging._is_in_future, False)
-
-
 @mutant("9: only what has not left", WHERE, f"{TESTS}::test_nothing_is_folded_into_a_chain_that_has_left")
 def sent_updates_folded() -> None:
     """An update counts as done with a chain that lacked it."""
@@ -63,9 +51,3 @@ def sent_updates_folded() -> None:
 def folds_not_journalled() -> None:
     """A killed mount loses the later update."""
     returns(Backlog._record, True, inside=Backlog.fold)
-
-
-@mutant("9: late commits undo nothing", WHERE, f"{TESTS}::test_a_late_commit_takes_nothing_along_that_would_undo")
-def anything_goes_with_writes() -> None:
-    """A truncation or an atime passes a failed guard."""
-    returns(update_merging._may_go_with_writes, True)

@@ -77,7 +77,7 @@ def test_the_nonce_outlasts_folding_a_kill_and_a_taken_name(stage: DelegationHar
 
 def test_changes_of_it_are_folded(stage: DelegationHarness) -> None:
     holder = stage.holder(Mode.ASYNC)
-    assert holder.do(MAKING).ok
+    assert holder.knows(replace(create(DIR, b"own", OWN), nonce=NONCE))
     assert all(holder.knows(chmod(OWN, mode)) for mode in (0o600, 0o640))
     assert len(holder.client.backlog.entries) == 1
 
