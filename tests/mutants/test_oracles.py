@@ -77,13 +77,14 @@ def test_the_oracles_of_burials_notice(name: str, why: str) -> None:
     ],
 )
 def test_the_oracles_of_delegations_notice(name: str) -> None:
-    """A seed in which the broken code crashes, as on its own broken journal, says nothing about the oracles."""
+    """A seed in which the broken code crashes, or another oracle is first, says nothing about these."""
+    oracles = ("stale:", "order:", "lost:", "exactly once:")
     found = violation_with(
         MUTANTS[name].apply,
         (Plan(seed, workload="delegations") for seed in range(200)),
-        lambda found: "\n  File " not in found,
+        lambda found: found.startswith(oracles),
     )
-    assert found.startswith(("stale:", "order:", "lost:", "exactly once:"))
+    assert found.startswith(oracles)
 
 
 @pytest.mark.full
