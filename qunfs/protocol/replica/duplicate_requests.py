@@ -11,6 +11,10 @@ An update's ``since`` is the time of its first attempt.  A *lasting* entry is ke
 An entry's timestamp is never earlier than the update's ``since``, which is the same in every retry.  So an update that
 has no entry has not run if its ``since`` is later than the horizon.  This holds however wrong the clocks are, because
 clocks only decide when entries are evicted.
+
+Clocks that were ahead for longer than an entry is kept leave a horizon in the future.  Once they are corrected, an
+update can then fail although it has not run.  That needs lost messages or a liar, a mount that has not updated the
+object for an hour, and another client that has changed the object since the mount last read it.
 """
 
 import struct
