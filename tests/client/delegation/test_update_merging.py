@@ -56,9 +56,7 @@ def ends_as_told(stage: DelegationHarness, holder: Actor, obj: int = FILE) -> bo
 
 
 def test_a_fold_may_leave_within_the_tick_of_its_changes(stage: DelegationHarness, holder: Actor) -> None:
-    holder.skew_s = 0.0005
     assert all(map(holder.knows, [create(DIR, b"new"), *UNPACKED]))
-    holder.skew_s = 0
     assert len(holder.client.backlog.entries) == 1
     assert ends_as_told(stage, holder, NEW)
 

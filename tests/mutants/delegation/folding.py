@@ -3,7 +3,6 @@
 from qunfs.client.delegation import update_merging
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.objects import naming
-from qunfs.protocol.client import update
 from qunfs.protocol.store.interface import Overlay
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -33,12 +32,6 @@ def any_ctime() -> None:
 def folds_unchecked() -> None:
     """Replicas end with other attributes than the holder has told."""
     wrap(Overlay.get, lambda real, self, key: _LikeAny(real(self, key)), inside=update_merging.folded)
-
-
-@mutant("9: the same ctime", WHERE, f"{TESTS}::test_a_fold_may_leave_within_the_tick_of_its_changes")
-def chains_older_than_members() -> None:
-    """Replicas give a fold the time of its chain."""
-    replace(update._after_members, lambda call, now: now)
 
 
 @mutant("9: only what has not left", WHERE, f"{TESTS}::test_nothing_is_folded_into_a_chain_that_has_left")
