@@ -8,7 +8,7 @@ import pytest
 import trio.testing
 
 from qunfs.client.vfs.errors import StatusError
-from qunfs.fuse_client import kernel_caches
+from qunfs.fuse_client import kernel_caches, last_pages
 from qunfs.fuse_client.binding.handlers import Write, current
 from qunfs.fuse_client.binding.notifications import drop_pages, to_kernel
 from qunfs.fuse_client.page_cache import PageCacheIO
@@ -42,13 +42,13 @@ class Log:
         if self.is_announced():
             await self.pages.before_write_call(self.object)
 
-    async def write(self, offset, data, meanwhile=None, *, is_refilled=False):
+    async def write(self, offset, data, meanwhile=None, *, is_refilled=False, part=0):
         async def writing():
             if meanwhile:
                 await meanwhile()
             return await self.pages.write(self.handle, request, False)
 
-        request = Write(1, 7, 0, 0, offset, data, os.O_RDWR, False, is_refilled=is_refilled)
+        request = Write(1, 7, 0, 0, offset, data, os.O_RDWR, False, is_refilled=is_refilled, part=part)
         await self.pages.guard_pages(self.handle.file, request, writing())
 
     async def write_back(self, data):
@@ -62,6 +62,7 @@ class Log:
 @pytest.fixture(params=[False, True], ids=["local", "replicated"])
 async def log(request, mount, monkeypatch):
     monkeypatch.setattr(kernel_caches, "MAY_WIPE", True)
+    monkeypatch.setattr(last_pages, "wipes", lambda: True)
     monkeypatch.setattr(current, "cached_ends", type(current.cached_ends)())
     one = mount(request.param)
     await one.put(obj := await one.create(), b"old")
@@ -109,22 +110,6 @@ async def test_the_calls_on_a_closed_file_are_not_announced(log):
     assert not log.is_announced()
 
 
-@pytest.mark.parametrize("record", [b"n\0w", b"n" * PAGESIZE], ids=["in the page", "beyond it"])
-async def test_a_page_that_was_wiped_after_the_write_does_not_undo_it(log, record):
-    await log.write(3, record)
-    log.dropping = trio.Event()
-    await log.write_back(b"Old")
-    await trio.testing.wait_all_tasks_blocked()
-    assert log.drops == [drop_pages(log.object, 3, PAGESIZE - 3)]
-    await log.write_back(b"OLd" + b"\0\0!".ljust(len(record), b"\0")[: PAGESIZE - 3])
-    assert await log.stored() == b"OLd" + record[:2] + b"!" + record[3:]
-
-    log.dropping.set()
-    await trio.testing.wait_all_tasks_blocked()
-    await log.write_back(b"OLD\0\0\0")  # The page has been read anew, so these zeros are the program's.
-    assert await log.stored() == b"OLD\0\0\0" + record[3:]
-
-
 async def test_a_write_that_may_have_been_wiped_must_be_repeated(log):
     await log.begin_call()
     await log.write_back(b"Old")
@@ -137,8 +122,12 @@ async def test_a_write_that_may_have_been_wiped_must_be_repeated(log):
     assert await log.stored() == b"OlD\0\0"
 
 
-async def test_every_close_fails_if_that_shows_only_after_the_write(log):
-    await log.write(3, bytes(3))
+@pytest.mark.parametrize(
+    "parts", [[bytes(3)], [b"new"], [b"n" * PAGESIZE], [b"n", b"ew"], [b"n" * PAGESIZE, b"ew"]], ids=range(5)
+)
+async def test_every_close_fails_if_the_write_back_comes_after_the_write(log, parts):
+    for number, data in enumerate(parts, 1):
+        await log.write(log.handle.file.size, data, part=number)
     with refused(errno.EIO):
         await log.write_back(b"Old")
     assert (await log.stored()).startswith(b"Old")
@@ -148,10 +137,36 @@ async def test_every_close_fails_if_that_shows_only_after_the_write(log):
         assert caught.value.status is nfsstat3.NFS3ERR_IO
 
 
-async def test_bytes_that_arrive_during_a_write_back_cause_no_error(log):
+async def test_bytes_that_arrive_after_a_write_back_cause_no_error(log):
     await log.write(3, b"\0ew", lambda: log.write_back(b"Old"))
     await log.one.io.fsync(log.handle)
     assert await log.stored() == b"Old\0ew"
+
+
+async def test_a_write_back_during_an_overwrite_causes_no_error(log):
+    await log.write(1, b"L")
+    await log.write(2, b"D", lambda: log.write_back(b"OLD"))
+    await log.one.io.fsync(log.handle)
+    assert await log.stored() == b"OLD"
+
+
+@pytest.mark.parametrize("record", [bytes(3), b"new"])
+async def test_a_kernel_that_does_not_wipe_gets_no_error_and_its_pages_are_believed(log, monkeypatch, record):
+    monkeypatch.setattr(last_pages, "wipes", lambda: False)
+    await log.write_back(b"Old")
+    await log.write(3, record)
+    await log.write_back(b"OLd")
+    await log.write_back(b"OLD\0\0\0")
+    await log.one.io.fsync(log.handle)
+    assert await log.stored() == b"OLD\0\0\0"
+
+
+@pytest.mark.parametrize(
+    ("command", "wipes"), [(["printf", "+"], False), (["printf", r"\0"], True), (["false"], True), (["/"], True)]
+)
+def test_only_a_trial_that_keeps_its_byte_clears_the_kernel(monkeypatch, command, wipes):
+    monkeypatch.setattr(last_pages, "_PROBE", command)
+    assert last_pages.wipes.__wrapped__() is wipes
 
 
 async def test_zeros_that_are_added_between_write_backs_cause_no_error(log):
