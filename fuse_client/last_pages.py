@@ -12,6 +12,7 @@ any ``close`` starts, wipes them.  There are two defenses.
 
 The mount cannot put the bytes back, because wiped ones look like zeros that the program has written or stored.  A
 kernel with a fix may send the same requests, so the first such race makes the mount try the kernel out (``wipes``).
+Repeated drops do so too.  A kernel that does not wipe gets no errors, and few drops.
 """
 
 import errno
@@ -37,6 +38,8 @@ MAY_WIPE: Final = KERNEL_RELEASE >= (6, 17)
 _LOST: Final = "the kernel may have wiped a write to the last page of a mapped file"
 _PROBE: Final = (sys.executable, "-P", Path(__file__).with_name("wipe_probe.py"))
 _PROBE_S: Final = 60.0
+_SIGHTINGS_BEFORE_PROBE: Final = 3
+"""A drop costs far less than the probe, so that is worth running only for a page that keeps coming back."""
 
 type _Writer = Callable[[], Answer[int]]
 
@@ -75,8 +78,9 @@ class LastPage:
         """Drop the page, given a lower bound on the kernel's size.  With None, only record that a call begins."""
         if self.is_cached and size is not None:
             sightings = self._sightings
-            with may_give_up():
-                await to_kernel.send(drop_pages(self._object, size - size % PAGESIZE))
+            if sightings < _SIGHTINGS_BEFORE_PROBE or await trio.to_thread.run_sync(wipes):
+                with may_give_up():
+                    await to_kernel.send(drop_pages(self._object, size - size % PAGESIZE))
             if self._sightings == sightings:
                 self.note_cached(False)
         self._written_back = 0

@@ -16,15 +16,16 @@ from typing import Final, override
 import pyfuse3
 import trio
 
-_LOCKED_AFTER_S: Final = 5.0
-"""Time after which no write-back is expected.  One fix keeps the page locked until the reply, so that none comes."""
+_LOCKED_AFTER_S: Final = 1.0
+"""Time after which a blocked child starts no write-back.  One fix keeps the page locked until the write's reply."""
 
 
 class _OneFile(pyfuse3.Operations):
     def __init__(self) -> None:
         self.page = b""
         """The latest write-back."""
-        self._written_back = trio.lowlevel.ParkingLot()
+        self.child = 0
+        self._written_back = trio.Event()
 
     @override
     async def getattr(self, inode: int, ctx: object) -> pyfuse3.EntryAttributes:
@@ -44,13 +45,17 @@ class _OneFile(pyfuse3.Operations):
 
     @override
     async def write(self, fh: int, off: int, buf: bytes) -> int:
-        if off:
-            with trio.move_on_after(_LOCKED_AFTER_S):
-                await self._written_back.park()
-        else:
+        if not off:
             self.page = buf
-            self._written_back.unpark()
-        return len(buf)
+            self._written_back.set()
+            return len(buf)
+        self._written_back = trio.Event()  # Earlier write-backs may have preceded the kernel's copy.
+        while True:
+            with trio.move_on_after(_LOCKED_AFTER_S):
+                await self._written_back.wait()
+                return len(buf)
+            if ") D " in await trio.Path(f"/proc/{self.child}/stat").read_text():
+                return len(buf)
 
 
 def _add_while_storing(path: str) -> None:
@@ -83,6 +88,7 @@ if __name__ == "__main__":
                 _add_while_storing(f"{folder}/file")
             finally:
                 os._exit(0)
+        served.child = pid
         trio.run(_serve, pid)
         pyfuse3.close()
     sys.stdout.buffer.write(served.page[1:])

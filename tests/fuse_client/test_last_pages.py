@@ -83,6 +83,15 @@ async def test_a_call_first_drops_the_last_page_if_that_may_be_cached(log):
     assert log.drops[1:] == [drop_pages(log.object, PAGESIZE)]
 
 
+@pytest.mark.parametrize(("wipes", "drops"), [(True, 10), (False, 1)])
+async def test_only_a_kernel_that_wipes_gets_drops_again_and_again(log, monkeypatch, wipes, drops):
+    monkeypatch.setattr(last_pages, "wipes", lambda: wipes)
+    for _ in range(10):
+        await log.pages.read(log.handle, 0, PAGESIZE)
+        await log.begin_call()
+    assert len(log.drops) == drops
+
+
 @pytest.mark.parametrize("is_read", [False, True])
 async def test_a_call_does_not_rely_on_a_drop_that_has_not_ended(log, is_read):
     """Any program can ask for security.capability, without the inode's lock."""

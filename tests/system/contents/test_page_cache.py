@@ -14,6 +14,7 @@ import pytest
 from qunfs.client.vfs.range_operations import FallocateMode
 from qunfs.cluster.config_updates import set_quota
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.fuse_client.last_pages import MAY_WIPE, wipes
 from qunfs.host import mounts
 from tests.support.file_io import ALL, READERS
 from tests.support.programs import eventually
@@ -144,6 +145,8 @@ def notifier_writes(top):
 @pytest.mark.parametrize("mode", ["ab", "rb+"])
 @pytest.mark.parametrize("size", [100, PAGE, 3 * PAGE + 1])
 def test_writes_at_the_end_need_no_notifications(patient, paths, mode, size):
+    if mode == "rb+" and size % PAGE and MAY_WIPE and wipes():
+        pytest.skip("on this kernel, a write must drop a last page that has been read")
     pieces = [os.urandom(size) for _ in range(100)]
     with open(patient / paths[0].name, mode, 0) as file:
         file.seek(0, os.SEEK_END)
