@@ -111,7 +111,7 @@ def test_rows_of_other_types_are_none() -> None:
 
 @given(
     st.tuples(
-        st.integers(0, 127),
+        st.integers(0, 127) | st.integers(136, 255),  # Those between flag a mended ctime.
         st.integers(0, (1 << 32) - 1),
         st.integers(-(1 << 31), (1 << 31) - 1),
         st.integers(0, (1 << 32) - 1),
