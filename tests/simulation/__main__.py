@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from tests.simulation.campaign import APART, B_MAX, Campaign, Progress
+from tests.simulation.campaign import B_MAX, Campaign, Progress
 from tests.simulation.runner import AHEAD, AHEAD_OF_A_SIEGE, WORKLOADS, Outcome, Workers, complaint, run
 from tests.simulation.tally import Tally
 from tests.simulation.world import DEFAULT_WORKLOAD, Plan
@@ -50,7 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--workload",
         choices=sorted(WORKLOADS),
-        help=f"what clients work on (default ledgers; in a campaign all but {', '.join(APART)})",
+        help="what clients work on (default ledgers; in a campaign all)",
     )
     parser.add_argument("--malevolent", type=int, help="exactly so many servers lie; more than b should be caught")
     parser.add_argument("--jobs", type=int, default=1, help="processes to use")

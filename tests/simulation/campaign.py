@@ -41,24 +41,18 @@ _WORKLOADS: Final = {
     **dict.fromkeys(DAMAGE, 1),
 }
 """Both with their shares of the seeds: a siege takes as long as some twenty other runs."""
-APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes", "boots", "clocks", "distant", *DAMAGE)
-"""Workloads that try rules above the protocol, have too many faults or are slow.  A campaign must ask for them."""
-JUDGED_FROM: Final = 800
-"""In a campaign of so many runs every lie must have taken effect.  In a shorter one it may not, by chance."""
+JUDGED_FROM: Final = sum(_WORKLOADS.values()) * sum(_CONFIGURATIONS.values()) * len(MODES)
+"""So many runs include every kind, and every lie must have taken effect.  In fewer it may not, by chance."""
 SHOWN_EVERY_S: Final = 5.0
 
 
 def in_turn(first: int, b_max: int = B_MAX, workload: str | None = None) -> Iterator[Plan]:
     """A plan for each seed from the first on, without end: all configurations and modes of one workload or of all."""
-    chosen = {plan: share for plan, share in _kinds().items() if _is_among(plan.workload, workload)}
+    chosen = {plan: share for plan, share in _kinds().items() if workload in (None, plan.workload)}
     kinds = [plan for plan, share in chosen.items() if plan.b <= b_max for _ in range(share)]
     Random(0).shuffle(kinds)
     for seed in itertools.count(first):
         yield replace(kinds[seed % len(kinds)], seed=seed)
-
-
-def _is_among(workload: str, chosen: str | None) -> bool:
-    return workload not in APART if chosen is None else workload == chosen
 
 
 def _kinds() -> dict[Plan, int]:
@@ -164,7 +158,7 @@ class Campaign:
         by_workload = {workload: Tally() for workload in _WORKLOADS}
         for plan in _kinds():
             by_workload[plan.workload].include(self._kinds[options(plan)].total, plan.workload)
-        judged = [workload for workload in by_workload if _is_among(workload, self._workload)]
+        judged = [workload for workload in by_workload if self._workload in (None, workload)]
         return [f"{lie} ({workload})" for workload in judged for lie in by_workload[workload].vain(workload)]
 
     def is_too_kind(self) -> bool:

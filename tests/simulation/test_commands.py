@@ -16,7 +16,7 @@ import pytest
 from qunfs.protocol.model.errors import LocalError
 from tests.simulation import __main__ as command
 from tests.simulation import parts, results
-from tests.simulation.campaign import APART, JUDGED_FROM, MODES, Campaign, in_turn
+from tests.simulation.campaign import JUDGED_FROM, MODES, Campaign, in_turn
 from tests.simulation.effects import EFFECTIVE, TOLD
 from tests.simulation.runner import WORKLOADS, Outcome, Workers, complaint, run
 from tests.simulation.tally import LIES, Tally
@@ -134,8 +134,7 @@ def test_a_campaign_counts_each_configuration_and_mode() -> None:
 def test_a_campaign_has_every_workload_in_both_modes_with_every_b(b_max: int) -> None:
     plans = list(islice(in_turn(77, b_max), JUDGED_FROM))
     assert [plan.seed for plan in plans] == list(range(77, 77 + JUDGED_FROM))
-    mixed = WORKLOADS.keys() - APART
-    assert {(p.workload, p.mode, p.b) for p in plans} == set(product(mixed, MODES, range(1, 1 + b_max)))
+    assert {(p.workload, p.mode, p.b) for p in plans} == set(product(WORKLOADS, MODES, range(1, 1 + b_max)))
 
 
 @pytest.mark.parametrize(("workload", "vain"), [("disks", "own lives"), ("disks", "forge"), ("files", "new"), ("", "")])
