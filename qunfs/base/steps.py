@@ -50,7 +50,7 @@ class Do(Enum):
     UPKEEP = "qunfs upkeep {directory}"
     TAKE_SNAPSHOT = "qunfs snapshot take {directory}"
     DROP_SNAPSHOTS = "qunfs snapshot drop {directory} --before TIME"
-    SCHEDULE_SNAPSHOTS = "qunfs snapshot schedule {directory}"
+    SCHEDULE_SNAPSHOTS = "qunfs snapshot schedule {directory} {argument}"
     SET_QUOTA = "qunfs client quota"
     REMOVE_CLIENT = "qunfs client remove {directory} {argument}"
     RELOAD = "qunfs reload {directory}"

@@ -157,9 +157,7 @@ class ContentsStatus:
         if reported["count"] is None:
             return "the snapshots are unknown: too few block servers answer"
         if not reported["count"]:
-            return self._view.steps_text(
-                note("no snapshots"), Step(Do.SCHEDULE_SNAPSHOTS, "to take them regularly, see:")
-            )
+            return "no snapshots"
         held = "the next gc will measure the space that only snapshots hold"
         if reported["bytes"] is not None:
             held = f"they alone held {size(reported['bytes'])} at the gc of {date(reported['bytes_at'])}"

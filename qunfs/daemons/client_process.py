@@ -183,9 +183,11 @@ async def _keep_local_record(
         _log_suspects(findings, logged)
         suspects = list(map(as_suspect, findings))
         record = own_record()
+        contents = _moved(record.contents, cluster.directory, core.cluster.directory)
+        statistics[mounts.FOLDER_FULL] = int(mounts.is_full(contents))
         new_record = dataclasses.replace(
             record,
-            contents=_moved(record.contents, cluster.directory, core.cluster.directory),
+            contents=contents,
             log=_moved(record.log, cluster.directory, core.cluster.directory),
             waiting=waiting,
             statistics={**statistics, **record.statistics},

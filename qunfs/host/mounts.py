@@ -38,6 +38,10 @@ EXPIRED: Final = "snapshot expired"
 """The name of a counter that is 1 if a mount's snapshot has expired or was dropped."""
 VOLUME_CHANGED: Final = "volume changed"
 """The name of a counter that is 1 if a mount's client has been confined to another volume."""
+FOLDER_FULL: Final = "contents folder full"
+"""The name of a gauge that is 1 if a mount's contents folder has no space or no inode for another file."""
+_FREE_BYTES_MIN: Final = 1 << 20
+"""File systems refuse writes shortly before their count of free blocks is 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +81,16 @@ class MountRecord:
     def is_still(self) -> str:
         """The message prefix "MOUNTPOINT is still mounted", or "... served" for an NFS server."""
         return f"{self.mountpoint} is still {'mounted' if self.nfs_clients is None else 'served'}"
+
+
+def is_full(folder: str) -> bool:
+    """Return whether a folder's file system is out of space or inodes.  A total of 0, as on btrfs, means no limit."""
+    try:
+        disk = os.statvfs(folder)
+    except OSError:  # A lost folder is reported as such.
+        return False
+    lacks_space = disk.f_blocks > 0 and disk.f_bavail * disk.f_frsize < _FREE_BYTES_MIN
+    return lacks_space or (disk.f_files > 0 and disk.f_favail == 0)
 
 
 class _Own:

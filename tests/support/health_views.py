@@ -26,6 +26,8 @@ from qunfs.net.blocks.messages import CatalogRow, Usage
 
 NOW = 4_000_000_000
 DAY = 86400
+OF_NEW_CLUSTERS = {"NO_SNAPSHOTS", "UPKEEP_NEVER_RAN"}
+"""The notices of a cluster with replicated contents whose servers were merely started."""
 FULL = Usage(NOW * 10**9, 0, 0, 0, 1 << 40, {})
 SNAPSHOT = CatalogRow(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
 
@@ -94,6 +96,7 @@ CASES = {
     "CONTENTS_UNCONFIRMED": {"records": PublishedRecords(True, missing_cause="unverified")},
     "FILES_UNREADABLE": {"records": PublishedRecords(True, scrubbed(lost_files=3))},
     "FOLDER_LOST": {"lost_folders": [KnownFolder(bytes(16), SimpleNamespace(described=str), "/f", Loss.GONE)]},
+    "FOLDER_FULL": {"mounts": [mount(statistics={"contents folder full": 1})]},
     "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, scrubbed(damaged_snapshots=1))},
     "COPIES_MISSING": {"records": PublishedRecords(True, scrubbed(short=1))},
     "BLOCK_SERVER_ACCUSED": {
@@ -102,6 +105,8 @@ CASES = {
     "UPKEEP_FAILED": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW, failures=1)})},
     "UPKEEP_LATE": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
+    "UPKEEP_NEVER_RAN": {"records": PublishedRecords(True, lacks_upkeep=True)},
+    "NO_SNAPSHOTS": {"replicas": everywhere(uptime_s=1), "blocks": everywhere(catalog=[])},
     "SNAPSHOTS_EXPIRING": {
         "blocks": everywhere(catalog=[SNAPSHOT._replace(at_ns=(NOW - 7200) * 10**9, until_ns=(NOW + 60) * 10**9)])
     },

@@ -130,6 +130,7 @@ class Code(Enum):
         Step(Do.SCRUB, "restore or remove the files that a scrub lists, then scrub again:"),
     )
     FOLDER_LOST = WARNING, NONE, note("restore it"), Step(Do.GIVE_UP_FOLDER, "give it up:", argument="FOLDER", joint=OR)
+    FOLDER_FULL = WARNING, NONE, note("remove files, or enlarge its file system")
     SNAPSHOTS_DAMAGED = WARNING, NONE, note("take a new snapshot"), Step(Do.SCRUB, "to list the damaged ones, run:")
     COPIES_MISSING = WARNING, NONE, Step(Do.SCRUB, "when the block servers work, run:", argument="--quick")
     BLOCK_SERVER_ACCUSED = WARNING, NONE, Step(Do.REPLACE, condition="a scrub by a trusted client confirms this")
@@ -162,6 +163,8 @@ class Code(Enum):
     MOUNT_KILLED = NOTICE, NONE, note("unmount it, and mount again")
     MOUNT_WAITING = NOTICE, NONE, note("bring back the servers that it waits for")
     MOUNT_EXPIRED = NOTICE, NONE, note("unmount it, and choose another snapshot")
+    UPKEEP_NEVER_RAN = NOTICE, NONE, Step(Do.UPKEEP, "start:", "it runs on no machine")
+    NO_SNAPSHOTS = NOTICE, NONE, Step(Do.SCHEDULE_SNAPSHOTS, "to take them regularly:", argument="1h:2d 1d:30d")
     SNAPSHOTS_EXPIRING = NOTICE, NONE, note("prolong it if you need it"), Step(Do.TAKE_SNAPSHOT, "run:", joint=OR)
     SNAPSHOT_INCONSISTENT = NOTICE, NONE, Step(Do.TAKE_SNAPSHOT, "run:")
     UPDATES_REFUSED = NOTICE, NONE, note("see the mount's log")

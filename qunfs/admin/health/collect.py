@@ -333,6 +333,8 @@ async def _read_job_outcomes(cluster: Cluster, registers: Registers, records: Pu
         record = await job_records.read(registers, job)
         if record and record.at:
             records.upkeep[job] = record
+    has_begun = any(record.has_run or record.failures or record.runner for record in records.upkeep.values())
+    records.lacks_upkeep = bool(jobs_on(cluster)) and not has_begun and processes.upkeep(cluster).pid is None
     records.is_scrub_unverified = scrub is False
     records.is_complete = not records.is_scrub_unverified
 

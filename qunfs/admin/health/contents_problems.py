@@ -143,6 +143,8 @@ def _median_uptime_s(status: replicas.ClusterStatus) -> float:
 
 def _job_problems(view: ClusterView, uptime_s: float) -> Iterator[Problem]:
     """Yield a problem for gc and for scrub, if its last run has failed or the next one is overdue."""
+    if view.records.lacks_upkeep:
+        yield Problem(Code.UPKEEP_NEVER_RAN, None, "upkeep has never run a gc or a scrub")
     for job, record in view.records.upkeep.items():
         every_s = period_s(view.cluster, job)
         # After a long stop every job is overdue, so a newly started cluster gets time to run it.
@@ -158,7 +160,7 @@ def _job_problems(view: ClusterView, uptime_s: float) -> Iterator[Problem]:
 
 
 def _snapshot_problems(view: ClusterView, uptime_s: float) -> Iterator[Problem]:
-    """Yield a problem if the newest snapshot is inconsistent, a scheduled one is missing, or the last one expires."""
+    """Yield a problem if the newest snapshot is inconsistent, one is missing, or the last one expires."""
     if newest := view.inconsistent_snapshot:
         yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"newest snapshot {newest.id} is not crash-consistent")
     snapshots = view.snapshots()
@@ -171,6 +173,9 @@ def _snapshot_problems(view: ClusterView, uptime_s: float) -> Iterator[Problem]:
     if is_missed(view.cluster, newest_s, view.now, uptime_s):
         since = f"since {date(newest_s)}" if newest_s else "by the schedule"
         yield Problem(Code.SNAPSHOT_MISSED, None, f"no snapshot has been taken {since}")
+    elif not snapshots:
+        steps = (Step(Do.TAKE_SNAPSHOT, "wait for upkeep, or run:"),) if view.cluster.snapshots.schedule else ()
+        yield Problem(Code.NO_SNAPSHOTS, None, "there are no snapshots", steps=steps)
 
     last = max(snapshots, key=lambda snapshot: snapshot.until_ns, default=None)
     if last and is_last_expiring(view.cluster, last, newest_s, view.now):

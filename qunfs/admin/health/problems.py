@@ -51,7 +51,7 @@ from qunfs.admin.health.silent_servers import problem_of_silence
 from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
 from qunfs.base.formatting import counted, named
 from qunfs.base.steps import Do, Step, Steps, note
-from qunfs.host.mounts import EXPIRED, REFUSED
+from qunfs.host.mounts import EXPIRED, FOLDER_FULL, REFUSED
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.protocol.replica import namespace_loss
@@ -349,6 +349,9 @@ def _mount_problems(view: ClusterView) -> Iterator[Problem]:
             yield Problem(Code.MOUNT_WAITING, None, f"{record.mountpoint}: {record.waiting}")
         if record.statistics.get(EXPIRED):
             yield Problem(Code.MOUNT_EXPIRED, None, f"{record.mountpoint}: its snapshot has expired or was dropped")
+        if record.statistics.get(FOLDER_FULL):
+            text = f"{record.mountpoint}: its contents folder {record.contents} is out of space or inodes"
+            yield Problem(Code.FOLDER_FULL, None, text)
         if refused := int(record.statistics.get(REFUSED, 0)):
             text = f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}"
             yield Problem(Code.UPDATES_REFUSED, None, text)

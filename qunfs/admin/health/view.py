@@ -56,6 +56,8 @@ class PublishedRecords:
     """The result of the last gc.  Its ``bytes`` is the space on all block servers that only snapshots hold."""
     upkeep: dict[str, JobRecord] = field(default_factory=dict)
     """Map from job to the record by which it is scheduled: when it last succeeded, and whether it has failed since."""
+    lacks_upkeep: bool = False
+    """True if no enabled job has ever begun, and no upkeep process on this machine is waiting to begin one."""
     mounts: list[Heartbeat] = field(default_factory=list)
     """The mounts of other machines."""
     has_all_mounts: bool = False

@@ -9,7 +9,7 @@ from prometheus_client import Histogram, Metric
 
 from qunfs.admin.metrics import address, endpoint
 from qunfs.client.driver.client import QuClient
-from qunfs.host.mounts import MountRecord
+from qunfs.host.mounts import FOLDER_FULL, MountRecord
 
 _STALE_S: Final = 15.0
 """Age at which the process's latest statistics count as stale.  They are refreshed every second unless it hangs."""
@@ -79,6 +79,8 @@ class ClientMetrics:
         yield from make.of(_COUNTERS, record.statistics)
         yield from self._durations()
         yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)
+        is_full = record.statistics.get(FOLDER_FULL, 0)
+        yield make.one("folder_full", "1 if the contents folder is out of space or inodes.", is_full)
         yield make.one("config_version", "The version of cluster.toml in use.", record.file_version)
         reached = {server: server not in record.unreached for server in servers}
         yield make.by("server", "reaches", "1 if this client is connected to the replica.", reached)

@@ -10,6 +10,7 @@ from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, here, restart_with_a_wrong_clock, told
+from tests.support.health_views import OF_NEW_CLUSTERS
 from tests.support.programs import eventually
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
@@ -27,7 +28,8 @@ def house(monkeypatch):
 
 def await_problems(directory, *expected):
     def found():
-        return [(one["code"], one["server"]) for one in told("status", directory)["problem_details"]]
+        details = told("status", directory)["problem_details"]
+        return [(one["code"], one["server"]) for one in details if one["code"] not in OF_NEW_CLUSTERS]
 
     eventually(found, list(expected).__eq__)
 

@@ -10,6 +10,7 @@ from qunfs.host import disks, processes, serve_options
 from tests.compat.released.opening import move_ports, unpack, upgrade
 from tests.support.clusters import ASYNC, started
 from tests.support.commands import told
+from tests.support.health_views import OF_NEW_CLUSTERS
 from tests.support.programs import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient_clients")]
@@ -37,7 +38,8 @@ def test_a_repair_goes_on_and_loaded_contents_are_still_missing(made):
     """Without the mark, server 1 would act as if it had lost its disk, and serve nothing until server 3 is back."""
 
     def problems():
-        return {(one["code"], one["server"]) for one in told("status", made.directory)["problem_details"]}
+        details = told("status", made.directory)["problem_details"]
+        return {(one["code"], one["server"]) for one in details if one["code"] not in OF_NEW_CLUSTERS}
 
     lasting = {("CONTENTS_NOT_FETCHED", None), ("DATA_REPAIRED", 1)}
     made.data_directory(3).with_suffix(".mounted").unlink()

@@ -17,6 +17,7 @@ from qunfs.maintenance.upkeep import garbage_collection, missing_blocks
 from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import started, temporary_replicas
+from tests.support.health_views import OF_NEW_CLUSTERS
 from tests.support.notices import post_fields
 from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, said_here, total
 
@@ -50,7 +51,7 @@ def report_loss(house):
 
 
 def codes(house):
-    return {one["code"] for one in house.json("status")["problem_details"]}
+    return {one["code"] for one in house.json("status")["problem_details"]} - OF_NEW_CLUSTERS
 
 
 def test_blocks_wait_for_a_lost_index_block(house):

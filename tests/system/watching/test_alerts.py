@@ -36,7 +36,12 @@ OF_REPLICAS = {
     "qunfs_blocks_free_bytes": "11",
     "qunfs_blocks_capacity_bytes": "100",
 }
-OF_MOUNTS = {"up": "1", "qunfs_client_waiting": "0", "qunfs_client_refused_updates_total": "3"}
+OF_MOUNTS = {
+    "up": "1",
+    "qunfs_client_waiting": "0",
+    "qunfs_client_folder_full": "0",
+    "qunfs_client_refused_updates_total": "3",
+}
 OF_UPKEEP = {"qunfs_upkeep_failing": "0", "qunfs_upkeep_late": "0"}
 OF_MOUNTS_BY_SERVER = {"qunfs_client_reaches": "1", "qunfs_client_evidence": "1"}
 """Healthy values; ``a+b`` grows by b each minute."""
@@ -68,6 +73,7 @@ FAULTS = [
     ("UpkeepMissing", "^qunfs_upkeep", "_"),
     ("MountDown", "^up.*mounts", "0"),
     ("MountWaiting", "waiting", "1"),
+    ("FolderFull", "folder_full", "1"),
     ("ReplicaUnreached", 'client_reaches.*server="0"', "0"),
     ("UpdatesRefused", "refused", "0 0 1"),
     ("ServerLies", 'evidence.*server="0"', "2"),

@@ -213,6 +213,15 @@ groups:
           summary: Operations are blocked at {{ $labels.mount }} of {{ $labels.client }}.
           description: Run qunfs status on its machine, which shows what they wait for.
 
+      - alert: QunfsFolderFull
+        expr: qunfs_client_folder_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          problem: FOLDER_FULL
+          summary: The contents folder of {{ $labels.mount }} of {{ $labels.client }} is out of space or inodes.
+          description: Remove files, or enlarge its file system. Run qunfs status on its machine, which names it.
+
       - alert: QunfsReplicaUnreached
         expr: qunfs_client_reaches == 0 and on (filesystem, server) qunfs_replica_ready == 1
         for: 5m
