@@ -10,6 +10,10 @@ new server has lost nothing.  After a loss, the server ignores reads and writes 
 
 If some peers were left out, it lists again later.  Until then, or until its next start, it stays silent about the
 variants for which too few have answered.
+
+Damaged files are set aside, and then count as lost.  But first a listing must show that enough peers have lost nothing.
+Otherwise a power cut that damages every server's log would make them all start empty, and agree that nothing was ever
+written.  Without such peers the files stay as they are, until the operator accepts the loss.
 """
 
 import logging
@@ -20,7 +24,7 @@ from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
 from qunfs.protocol.replica.startup_state import is_unused
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.registers.listing import Listing
+from qunfs.registers.listing import Coverage, Listing
 from qunfs.registers.messages import parse_page_untrusted
 from qunfs.registers.variants import u_dissemination
 from qunfs.server.registers import RegisterService
@@ -68,18 +72,23 @@ class RegisterCatchUp:
 
     def status(self, now: float) -> dict[str, str]:
         """Return the status field of a server that lacks registers, or nothing."""
+        if self._registers.is_damaged:
+            return {"lacks_registers": "log damaged"}  # Protocol 18 knows no other words for damage.
         if self._registers.is_failing(now):
-            return {"lacks_registers": "log damaged" if self._registers.has_damaged_log else "failing"}
+            return {"lacks_registers": "failing"}
         if self._is_behind or not self._registers.is_whole:
             return {"lacks_registers": "copying"}
         return {}
 
     def check_files(self) -> None:
-        """Notice if the registers' files are gone."""
+        """Notice if the registers' files are gone or damaged."""
         if self._note == _KEPT and not self._registers.has_files():
             log.warning("the registers of server %d are gone, and are copied from the other servers", self._server)
             self._registers.close()
+            self._registers.is_damaged = False
             self.note_loss()
+        elif self._registers.is_damaged and self._listing is None:
+            self.begin_anew()
 
     def note_loss(self) -> None:
         """Record, with the store's next commit, that registers may be missing."""
@@ -117,22 +126,39 @@ class RegisterCatchUp:
             self._registers.is_whole = False
             self.begin_anew()
             return
+        if self._registers.is_given_up:
+            self._set_aside(now)
         self._registers.is_whole = self._note != _LOST
         if self._listing is None:
             self._store.commit()  # Otherwise a crash could leave a partial copy that passes for whole.
             self._listing = Listing(self._others, self._usual)
         listing = self._listing
-        copied = self._registers.adopt(listing.take(now), now, wall_ns)
+        entries = listing.take(now)
+        copied = 0 if self._registers.is_damaged else self._registers.adopt(entries, now, wall_ns)
         if copied is None:
             self._listing = None
             self.due = now + _AFTER_FAILURE_S
             return
         self._is_behind = self._is_behind or copied > 0
-        if listing.is_done():
+        if listing.is_done() and self._registers.is_damaged:
+            self._heal(listing.coverage(), now)
+        elif listing.is_done():
             self._finish(listing, now)
         for server, payload in listing.requests(now):
             for connection in self._peers[server][:1]:
                 connection.send(payload)
+
+    def _heal(self, coverage: Coverage, now: float) -> None:
+        """Set damaged files aside if the peers that have lost nothing can replace them."""
+        self._listing = None
+        self.due = math.inf
+        if self._usual.f and coverage._replace(heard=coverage.whole).is_enough_for(self._usual):
+            self._set_aside(now)
+
+    def _set_aside(self, now: float) -> None:
+        self.note_loss()
+        self._store.commit()  # Otherwise new, empty files would pass for whole after a crash.
+        self._registers.set_aside(now)
 
     def _finish(self, listing: Listing, now: float) -> None:
         """End a pass.  After a loss, schedule another one if some peer was left out of it."""

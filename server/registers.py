@@ -1,7 +1,7 @@
 """A replica process's service for registers: small named values that clients read and write outside the file system.
 
 It manages their database files, and sends replies after each commit.  The first write creates the files.  If they fail,
-the registers become unavailable but the replica keeps running.
+the registers become unavailable but the replica keeps running.  :mod:`.register_catch_up` replaces damaged ones.
 """
 
 import logging
@@ -18,7 +18,7 @@ from qunfs.cluster.register_rights import OWN_PREFIXES, RegisterRights
 from qunfs.cluster.signatures import ClientSignatures
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
-from qunfs.protocol.model.errors import MalformedMessage, NewestLost, StorageError
+from qunfs.protocol.model.errors import DataLost, MalformedMessage, StorageError
 from qunfs.protocol.replica.admission import Rights
 from qunfs.registers.listing import Coverage, Entry
 from qunfs.registers.messages import (
@@ -42,7 +42,7 @@ from qunfs.registers.value_selection import record_to_copy
 from qunfs.server.database_checks import repair_structure
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
-from qunfs.server.store import ReplicaStore
+from qunfs.server.store import ReplicaStore, set_aside
 
 log = logging.getLogger("qunfs.server")
 
@@ -82,8 +82,10 @@ class RegisterService:
         """True while the replica's files are gone, so that a write would not survive its process."""
         self.coverage: Coverage | None = None
         """The peers whose registers were copied after a loss, if some are yet to be heard."""
-        self.has_damaged_log = False
-        """True if the last failure was of a log that :meth:`accept_loss` would cut off."""
+        self.is_damaged = False
+        """True from the discovery of damage until the files are set aside."""
+        self.is_given_up = False
+        """True if the operator has accepted the loss of damaged files, so they need not wait for the peers."""
         self.on_open: Callable[[], None] | None = None
         self._cluster = cluster
         self._rights = RegisterRights(cluster)
@@ -192,7 +194,7 @@ class RegisterService:
 
     def _record_to_adopt(self, entry: Entry, wall_ns: int) -> bytes:
         """Return the peers' record that should replace this server's own, or NEVER_WRITTEN if there is none."""
-        held = NEVER_WRITTEN if self._server is None else self._server.table.record(entry.key)
+        held = NEVER_WRITTEN if self._server is None else self._server.intact_record(entry.key)
         if self._index >= entry.variant.n or max(entry.records, default=NEVER_WRITTEN) <= held:
             return NEVER_WRITTEN
         record, is_valid = record_to_copy(entry.variant, entry.key, entry.records, self._keys(), self._rights, wall_ns)
@@ -207,12 +209,25 @@ class RegisterService:
             self._server = self._serve(self._server.table)
 
     def accept_loss(self, now: float) -> None:
-        """Open the files, if there are any, and give up the writes that their log has lost."""
+        """Give up the writes that the log has lost, or all of them if the database cannot be read either."""
+        self.is_damaged = False
         try:
             if self._server is None and lookups.exists(self._directory):
                 self._open(accept_loss=True)
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
+        self.is_given_up = self.is_damaged
+
+    def set_aside(self, now: float) -> None:
+        """Move damaged files to a subdirectory.  The caller must have recorded the loss durably."""
+        self._close_files()
+        try:
+            log.warning("the damaged registers are now in %s: check the disk", set_aside(self._directory))
+        except StorageError as error:
+            self._fail(error, now)
+        else:
+            self.is_damaged = self.is_given_up = False
+            self._reopen_at = now
 
     def flush_last_record(self, now: float) -> None:
         """Flush the number of the log's last record, if the files are open."""
@@ -245,7 +260,7 @@ class RegisterService:
         if self._open_for(READ, now) != OK:
             return b""
         rows, is_last = ([], True) if self._server is None else self._server.table.page(after)
-        return pack_page(Page(after, rows, is_last, self.is_whole))
+        return pack_page(Page(after, rows, is_last, self.is_whole and not self.is_damaged))
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
         kind, number, key, _, record = parse_request_untrusted(payload)
@@ -322,7 +337,7 @@ class RegisterService:
         log.error("the registers in %s are unavailable, but the file system keeps running: %s", self._directory, error)
         self._replies = []
         self._reopen_at = now + REOPEN_S
-        self.has_damaged_log = isinstance(error, NewestLost)
+        self.is_damaged |= isinstance(error, (DataLost, ValueError, struct.error))
         self._close_files()
 
     def _close_files(self) -> None:

@@ -178,7 +178,7 @@ async def await_ready(
                 await refresh(core, status.unsettled, lambda _done, _of: None)
         elif status.lacks_registers is None:
             return rebuilt, abandoned_records.by_client()
-        elif status.lacks_registers == "copying":
+        elif status.lacks_registers == "copying" or (status.lacks_registers == "log damaged" and core.cluster.t):
             show(f"server {server} {lack_of_registers(status)}")
         else:
             raise LocalError(f"server {server} {lack_of_registers(status)}")

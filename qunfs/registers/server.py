@@ -19,7 +19,16 @@ from qunfs.registers.messages import (
     pack_reply,
     parse_request_untrusted,
 )
-from qunfs.registers.records import Verifier, head_bytes, is_self_verifying, is_signed, latest_time, time_of, writer_of
+from qunfs.registers.records import (
+    Verifier,
+    has_its_value,
+    head_bytes,
+    is_self_verifying,
+    is_signed,
+    latest_time,
+    time_of,
+    writer_of,
+)
 from qunfs.registers.table import Table, cost
 
 
@@ -59,14 +68,19 @@ class RegisterServer:
         The record counts against its writer's quota.  For a signed record the quota is doubled.  More than f liars can
         forge unsigned records in any writer's name, and such forgeries must not crowd out the signed records.
         """
-        held = self.table.record(key)
-        if record <= held:
+        if record <= self.intact_record(key):
             return OK
+        held = self.table.record(key)
         quota = 2 * self._quota if is_self_verifying(key) else self._quota
         status = self._check_space(writer_of(record), key, held, len(record), quota)
         if status == OK:
             self.table.put(key, record)
         return status
+
+    def intact_record(self, key: bytes) -> bytes:
+        """Return a register's record, or nothing if the disk has changed its value."""
+        held = self.table.record(key)
+        return held if has_its_value(key, held) else b""
 
     def _supersedes(self, key: bytes, record: bytes, held: bytes) -> bool:
         """Return whether ``record`` should replace the stored record ``held``.

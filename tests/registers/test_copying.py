@@ -30,7 +30,7 @@ from qunfs.registers.table import Table, cost
 from qunfs.registers.value_selection import record_to_copy
 from qunfs.registers.variants import a_dissemination, all_variants, u_dissemination, u_masking
 from qunfs.server.register_catch_up import RegisterCatchUp
-from qunfs.server.registers import RegisterService
+from qunfs.server.registers import REOPEN_S, RegisterService
 from tests.support.register_liars import Keys
 from tests.support.simulated_clock import WALL_ORIGIN_NS as NOW
 
@@ -80,10 +80,19 @@ class Servers:
         shutil.rmtree(self.made.registers_directory(server))
         self.start(server)
 
+    def damage(self, damage, *servers):
+        for server in servers:
+            self.stop(server)
+            damage(self.made.registers_directory(server))
+        for server in servers:
+            self.start(server)
+
     def run(self, seconds=1.0):
         for _ in range(int(seconds * 20)):
             self.now += 0.05
             for server, one in self.running.items():
+                if self.now % 1 < 0.05:
+                    one.catch_up.check_files()
                 if self.now >= one.catch_up.due:
                     one.catch_up.step(self.now, NOW, server in self.lacks_data)
             while self._messages:
@@ -243,6 +252,108 @@ def test_registers_that_are_deleted_while_the_server_runs_are_copied_again(serve
     servers.run()
     assert servers.read(0) == record
     assert servers.running[0].service.has_files()
+
+
+def garbage(directory):
+    (directory / "data.mdb").write_bytes(b"garbage" * 5000)
+
+
+def emptied(directory):
+    (directory / "data.mdb").write_bytes(b"")
+
+
+def without_database(directory):
+    (directory / "data.mdb").unlink()
+
+
+def without_log(directory):
+    (directory / "journal").unlink()
+
+
+def zeroed_log(directory):
+    (directory / "journal").write_bytes(bytes((directory / "journal").stat().st_size))
+
+
+def set_aside(servers, server):
+    return list(servers.made.registers_directory(server).glob("old*"))
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+@pytest.mark.parametrize("damage", [garbage, emptied, without_database, without_log, zeroed_log])
+def test_damaged_registers_heal_and_never_read_as_older(servers, damage, is_applied):
+    servers.write(X, range(4))
+    record = servers.write(X, (0, 1, 2), b"newer", 2)
+    if is_applied:
+        servers.running[0].service._server.table.checkpoint()
+    servers.liars[1] = forgets
+    servers.damage(damage, 0)
+    for _ in range(int(3 * TIMEOUT_S * 20)):
+        servers.run(0.05)
+        reply = servers.ask(0, messages.pack_question(messages.READ, 1, X))
+        assert reply is None or reply[1] == messages.OUT_OF_ORDER or reply[2] == record
+    assert (servers.read(0), servers.lacks(0)) == (record, None)
+
+
+def test_damage_that_a_running_server_meets_heals(servers):
+    record = servers.write(X, range(4))
+    servers.running[0].service._server.table._set(b"u1", b"not a number")
+    assert servers.ask(0, messages.pack_store(1, key_of(SIGNED, b"y"), record)) is None
+    reopened = servers.running[0].service._page(b"", servers.now + REOPEN_S)
+    assert not parse_page_untrusted(reopened).is_whole, "no peer may give up its files for these"
+    servers.run(3.0)
+    assert (servers.read(0), servers.lacks(0), len(set_aside(servers, 0))) == (record, None, 1)
+
+
+def test_a_value_that_the_disk_has_changed_is_copied_again(servers):
+    record = servers.write(X, range(4))
+    servers.running[0].service._server.table.put(X, record[:-1] + b"w")
+    servers.running[0].catch_up.begin_anew()
+    servers.run()
+    assert servers.read(0) == record
+
+
+def test_a_crash_after_damaged_files_are_set_aside_does_not_hide_the_loss(servers, monkeypatch):
+    servers.write(X, range(4))
+    servers.damage(garbage, 0)
+    store = servers.stores[0]
+    steps = []
+    monkeypatch.setattr(store, "commit", lambda: steps.append(store.note(b"registers")))
+    monkeypatch.setattr(servers.running[0].service, "set_aside", lambda _now: steps.append("set aside"))
+    servers.run(3.0)
+    assert steps[steps.index("set aside") - 1] == b"lost"
+
+
+@pytest.mark.parametrize("lost", [(), (1, 2)])
+def test_damaged_files_stay_while_too_few_peers_could_replace_them(servers, lost):
+    record = servers.write(X, (0, 1, 2))
+    damaged = {0, 1, 2} - set(lost)
+    servers.running[0].service._server.table.checkpoint()
+    servers.damage(without_log, *damaged)
+    for server in lost:
+        servers.lose(server)
+    servers.run(4 * TIMEOUT_S)
+    assert [(servers.lacks(server), set_aside(servers, server)) for server in damaged] == [("log damaged", [])] * len(
+        damaged
+    )
+    for server in damaged:
+        servers.damage(lambda _: None, server)
+        servers.running[server].service.accept_loss(servers.now)
+    servers.run(2 * TIMEOUT_S)
+    assert [servers.read(server) for server in range(3)] == [record] * 3
+
+
+def test_the_only_copy_is_set_aside_only_once_its_loss_is_accepted(tmp_path):
+    servers = Servers(cluster.create(tmp_path, b=0, clients=2))
+    key = key_of(u_dissemination(0), b"x")
+    servers.write(key, [0])
+    servers.damage(garbage, 0)
+    servers.run(2 * TIMEOUT_S)
+    assert (servers.lacks(0), set_aside(servers, 0)) == ("log damaged", [])
+    servers.damage(lambda _: None, 0)
+    servers.running[0].service.accept_loss(servers.now)
+    servers.run()
+    assert (servers.read(0, key), servers.lacks(0), len(set_aside(servers, 0))) == (b"", None, 1)
+    servers.stop(0)
 
 
 @pytest.mark.parametrize("disk", ["empty", "older"])

@@ -64,8 +64,7 @@ _GROWTH_MARGIN: Final = 4
 The margin is needed because metadata takes more space on disk than is counted for the client.
 """
 _CANNOT_FINISH: Final = (note("it cannot finish"), Step(Do.SALVAGE, "stop the servers, and run:"))
-_COPY_REGISTERS: Final = (note("move its data/registers away, and it copies them from the others"),)
-_CUT_REGISTERS_LOG: Final = (Step(Do.STOP_AND_ACCEPT_LOSS, "to give up their newest writes:"),)
+_GIVE_UP_REGISTERS: Final = (Step(Do.STOP_AND_ACCEPT_LOSS, "to give up what the damage has destroyed:"),)
 
 
 class Health(IntEnum):
@@ -261,10 +260,8 @@ def _readiness_problems(
     if replica.is_starting and not replica.lacks_data:  # Missing data is reported as such.
         yield _about_replica(Code.REPLICA_STARTING, server, replicas.STARTING)
     if replica.is_ready and replica.lacks_registers is not None:
-        steps = ()
-        if replica.lacks_registers == "log damaged":
-            # With t = 0, no other server is sure to have the registers, so they cannot be copied.
-            steps = _COPY_REGISTERS if view.cluster.t else _CUT_REGISTERS_LOG
+        can_copy = len(view.status.those(lambda one: one.lacks_registers)) <= view.cluster.t
+        steps = _GIVE_UP_REGISTERS if replica.lacks_registers == "log damaged" and not can_copy else ()
         yield _about_replica(Code.REGISTERS_MISSING, server, replicas.lack_of_registers(replica), steps=steps)
     if replica.is_unnoted:
         text = "serves, but too few others have noted how recent its data is"

@@ -273,9 +273,9 @@ def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[
 def lack_of_registers(status: ReplicaStatus) -> str:
     """Return a phrase for a replica that lacks registers."""
     if status.lacks_registers == "failing":
-        return "cannot store its registers: free space, or move a damaged data/registers away"
+        return "cannot store its registers: free space, or check its disk"
     if status.lacks_registers == "log damaged":
-        return "cannot use its registers, because their log is damaged"
+        return "cannot use its registers, because their files are damaged"
     return "is copying registers from the others"
 
 

@@ -134,3 +134,9 @@ def test_registers_with_a_damaged_log_are_kept_if_no_other_server_has_them(tmp_p
     view = view_of(cluster.create(tmp_path, b=b, clients=1), {0: {"lacks_registers": "log damaged"}})
     (found,) = (one for one in advised(view) if one.code is Code.REGISTERS_MISSING)
     assert [step.action for step in found.steps] == [action]
+
+
+def test_damaged_registers_are_given_up_if_more_than_t_servers_lack_theirs(made):
+    view = view_of(made, {0: {"lacks_registers": "log damaged"}, 1: {"lacks_registers": "copying"}})
+    found = [one.steps[0].action for one in advised(view) if one.code is Code.REGISTERS_MISSING]
+    assert found == [Do.STOP_AND_ACCEPT_LOSS, Do.OTHER]
