@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from qunfs.admin.health.codes import BLOCKS, METADATA, VOTES, Code
+from qunfs.admin.health.codes import FAULT, Code
 from qunfs.admin.health.collect import collect
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.status_queries import ask
@@ -53,7 +53,7 @@ def _note_problems(cluster: Cluster, guest: GuestAccess) -> None:
     for problem in problems(collect(cluster, guest.client)):
         # Count accusations too.  Only the machine that caught a server lying has the proof, and other machines see just
         # an accusation.
-        matters = problem.code.impact & (VOTES | METADATA | BLOCKS) or problem.code is Code.SERVER_ACCUSED
+        matters = problem.code.impact & FAULT or problem.code is Code.SERVER_ACCUSED
         if matters and (problem.code.name, problem.server) not in known:
             guest.problems.append(problem.as_object())
 

@@ -30,6 +30,8 @@ from qunfs.protocol.model.errors import LocalError
 _ANNOUNCED_S: Final = 20.0
 """Time for which a replica announces a drill.  The second check must end within it."""
 _CHECK_EVERY_S: Final = 2.0
+_UNFINISHED: Final = (Code.SERVER_IN_DRILL, Code.TYPES_DIFFER)
+"""Other work, during which no drill may run."""
 _LYING: Final = (Code.SERVER_LIES, Code.SERVER_ACCUSED, Code.BLOCK_SERVER_ACCUSED)
 
 
@@ -45,8 +47,8 @@ def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
     if replicas.is_upgrading(view.status):
         return "an upgrade is unfinished"
     found = problems(view)
-    other_drills = [problem for problem in found if problem.code is Code.SERVER_IN_DRILL and problem.server != server]
-    if blocking := other_drills or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
+    unfinished = [problem for problem in found if problem.code in _UNFINISHED and problem.server != server]
+    if blocking := unfinished or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
         return stop_safety.describe(blocking)
     if fault is Fault.LIE:
         liars = possible_liars(view.status, found) - {server}

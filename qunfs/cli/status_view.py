@@ -197,7 +197,7 @@ def _as_object(report: _Report) -> dict[str, object]:
         "file_version": newest(status),
         "upgrade": RunningReleases(status).as_object(),
         "resize": _resize_object(view),
-        "older": [{"who": outdated.who, "version": outdated.version} for outdated in older(status, view.mounts)],
+        "older": [{"who": who, "version": version} for who, version in older(status, view.mounts)],
     }
     if report.contents:
         fields |= report.contents.as_object()

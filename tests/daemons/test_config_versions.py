@@ -100,4 +100,4 @@ def test_nonsense_of_replicas_makes_nobody_older(made: Cluster) -> None:
     status = ClusterStatus(made, answers)
     assert newest(status) == 1
     assert list(cut_off(status)) == [("client-1", 0b10100), ("client-2", 0b01101)]
-    assert [one.who for one in older(status, ())] == ["client client-1", "client client-2"]
+    assert [who for who, _ in older(status, ())] == ["client client-1", "client client-2"]

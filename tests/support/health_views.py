@@ -76,6 +76,8 @@ CASES = {
     "NAME_LOOKUP_FAILED": {"replicas": {0: None}, "why": {0: name_lookups.PENDING}},
     "CLOCK_WRONG": {"replicas": {0: {"clock_ahead_s": 3600.0}}},
     "LINK_BROKEN": {"replicas": {0: {"unreached": [(1, "timed out")]}}},
+    "TYPE_MISSING": {"replicas": everywhere(types="tally") | {0: {}}},
+    "TYPES_DIFFER": {"replicas": everywhere(types="tally") | {0: {}, 1: {}}},
     "SERVER_LIES": {"mounts": [mount(suspects=[{"server": 0, "proof": True}])]},
     "SERVER_IN_DRILL": {"replicas": {0: {"drill": "die"}}},
     "SERVER_ACCUSED": {"accusations": [{"server": 0, "told_by": f"client {name}"} for name in "abc"]},

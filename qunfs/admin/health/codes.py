@@ -34,6 +34,8 @@ class Impact(Flag):
 NOTICE, UNKNOWN, WARNING, CRITICAL = Severity
 NONE = Impact.NONE
 (VOTES, METADATA, BLOCKS, CONFIG) = Impact
+FAULT = VOTES | METADATA | BLOCKS
+"""A server is fit if none of its problems has any of these impacts.  Otherwise it is one of the t faults."""
 
 
 @unique
@@ -75,6 +77,14 @@ class Code(Enum):
     DATA_DAMAGED = WARNING, METADATA, note("check its disk"), Step(Do.REBUILD, condition="it does not repair itself")
     CLOCK_WRONG = WARNING, VOTES, note("set its clock")
     LINK_BROKEN = WARNING, VOTES, note("check the network between them, and their logs, before you stop a server")
+    TYPE_MISSING = WARNING, VOTES, note("give its folder types the others' file, and restart it")
+    TYPES_DIFFER = WARNING, VOTES, note("give every server's folder types the same file, and restart them in turn")
+    CLIENT_CUT_OFF = (
+        WARNING,
+        VOTES,
+        note("bring it the newest cluster.toml, or check its network"),
+        Step(Do.REMOVE_CLIENT, condition="that cannot be done", argument="NAME"),
+    )
     SERVER_LIES = (
         WARNING,
         VOTES | METADATA | BLOCKS,
@@ -155,7 +165,6 @@ class Code(Enum):
     NO_CONTENTS_KEY = UNKNOWN, NONE, note("copy contents.key from another client's folder, or from your backup")
     NO_CLIENT_KEYS = UNKNOWN, NONE, note("run this command on a client's machine to see those")
     CLIENT_OUTDATED = NOTICE, CONFIG, note("bring the newest cluster.toml there")
-    CLIENT_CUT_OFF = NOTICE, CONFIG, note("bring it the newest cluster.toml, or check its network")
     DATA_REPAIRED = NOTICE, NONE, note("check its disk, which may be failing")
     CLOCK_SKEWED = NOTICE, NONE, note("set the clock")
     UPGRADE_UNFINISHED = NOTICE, NONE, Step(Do.UPGRADE, "the next step is shown by:")

@@ -47,6 +47,7 @@ from qunfs.base import lookups
 from qunfs.base.exception_groups import main_error
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.driver.base import REDIAL_MAX_S
 from qunfs.client.driver.registers import Registers, open_registers
 from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
@@ -196,8 +197,10 @@ def _query_replicas(view: ClusterView, keys: TlsIdentity, seconds: float) -> Non
     view.status = direct_queries.settled(view.status if view.status.replicas else fetch(), fetch)
     require_admitted(cluster, view.status.why)
     require_name_service(view.status)
-    # Query again: a client that seems connected to only some replicas may have been exiting.
-    if any(cut_off(view.status)) and not view.probe:
+    # A client that is connected to only some replicas may be starting, exiting or reconnecting.
+    end = time.monotonic() + 3 * REDIAL_MAX_S
+    while any(cut_off(view.status)) and time.monotonic() < end:
+        time.sleep(REDIAL_MAX_S / 4)
         view.status = fetch()
 
 

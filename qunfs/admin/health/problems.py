@@ -25,6 +25,8 @@ a report therefore depends on whom it is about:
 * A replica that says that it cannot reach another is blamed itself, for the same reason.
 * What replicas say about another server or about a client counts only if more than ``b`` of them say it, since one of
   those is then correct.  :mod:`.replicas` applies this test.
+* A client that connects to only some replicas makes the others count as faulty, since they are of no use to it.  A
+  malevolent one can do so on purpose, but only under its own name, and removing it needs no spare server.
 * A proof of a lie that was found on this machine is trusted (SERVER_LIES).  One that a client has published cannot be
   verified, so it is shown, but has no impact (SERVER_ACCUSED).
 
@@ -92,6 +94,7 @@ def problems(view: ClusterView) -> list[Problem]:
         *_replica_problems(view),
         *_liar_problems(view),
         *_link_problems(view.status),
+        *_type_problems(view),
         *_client_problems(view),
         *_mount_problems(view),
         *_growth_problems(view),
@@ -326,17 +329,30 @@ def _link_problems(status: ClusterStatus) -> Iterator[Problem]:
         yield replace(_about_replica(Code.LINK_BROKEN, server, text), peers=tuple(peers))
 
 
+def _type_problems(view: ClusterView) -> Iterator[Problem]:
+    """Yield the user-defined types of which no quorum has one version, and the replicas that lack a quorum's."""
+    for name, versions in replicas.usable_types(view.predecessors or view.status):
+        if not versions:
+            yield Problem(Code.TYPES_DIFFER, None, f"type {name}: no quorum has the same version")
+        for server, replica in view.status.replicas.items():
+            if versions and not any(replica.has_type(name, version) for version in versions):
+                yield _about_replica(Code.TYPE_MISSING, server, f"lacks the others' version of the type {name}")
+
+
 # ---- Clients
 
 
 def _client_problems(view: ClusterView) -> Iterator[Problem]:
     """Yield the clients that have an outdated cluster.toml, or fail to reach some replicas as if they had."""
     latest = replicas.newest(view.status)
-    for outdated in replicas.older_here(view.status, view.mounts):
-        yield Problem(Code.CLIENT_OUTDATED, None, f"{outdated.text}, not {latest}")
+    for who, version in replicas.older_here(view.status, view.mounts):
+        subject = f"{view.cluster.directory} has" if who == replicas.THIS_MACHINE else f"{who} uses"
+        yield Problem(Code.CLIENT_OUTDATED, None, f"{subject} version {version}, not {latest}")
     for name, unreached in replicas.cut_off(view.status):
+        update, remove = Code.CLIENT_CUT_OFF.steps
+        steps = update, remove._replace(argument=name)
         for server in servers_of(unreached):
-            yield Problem(Code.CLIENT_CUT_OFF, server, f"client {name} does not reach replica {server}")
+            yield Problem(Code.CLIENT_CUT_OFF, server, f"client {name} does not reach replica {server}", steps=steps)
 
 
 def _mount_problems(view: ClusterView) -> Iterator[Problem]:

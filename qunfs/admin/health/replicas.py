@@ -11,7 +11,6 @@ import errno
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from qunfs.base import lookups, steps
@@ -31,7 +30,7 @@ from qunfs.objects.ids import part_of_files
 from qunfs.protocol.model.errors import LocalError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding, SuspicionReason, is_vouched_for, text_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.quorum import ThresholdQuorums, completing, is_between_correct, mask_of, servers_of
+from qunfs.protocol.model.quorum import ThresholdQuorums, completing, is_between_correct, mask_of
 from qunfs.protocol.replica import namespace_loss
 
 Answers = Sequence[Mapping[str, Any] | None]
@@ -39,6 +38,7 @@ Answers = Sequence[Mapping[str, Any] | None]
 Row = dict[str, Any]
 """A replica's entry in ``status --json``: its status reply, plus what :meth:`ClusterStatus.rows` adds."""
 
+THIS_MACHINE: Final = "this machine"
 NOT_RUNNING: Final = "not running"
 """State of a local replica that has no process.  Any other replica that does not reply is "silent"."""
 REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
@@ -371,15 +371,6 @@ def is_upgrading(status: ClusterStatus) -> bool:
     return any(one.protocol < max(one.newest_protocol, protocol_of(status)) for one in status.replicas.values())
 
 
-@dataclass(frozen=True, slots=True)
-class OutdatedConfig:
-    """A machine, mount, replica or client with an outdated cluster.toml.  ``version`` is None if it is unknown."""
-
-    who: str
-    version: int | None
-    text: str
-
-
 def newest(status: ClusterStatus) -> int:
     """Return the newest cluster.toml version that surely exists: this machine's, or one that b+1 replicas have."""
     versions = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
@@ -395,42 +386,51 @@ def forked(status: ClusterStatus) -> list[int]:
     )
 
 
-def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
-    """Return this machine and its mounts, if their cluster.toml is outdated.  Skip the mounts of removed clients."""
-    cluster = status.cluster
+def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[tuple[str, int]]:
+    """Return this machine and its mounts with their versions of cluster.toml, if outdated.  Skip removed clients."""
     names = {client.name for client in status.cluster.clients}
-    users = [("this machine", cluster.version, f"{cluster.directory} has")]
-    users += [(one.mountpoint, one.file_version, f"{one.mountpoint} uses") for one in records if one.client in names]
-    return [OutdatedConfig(who, has, f"{text} version {has}") for who, has, text in users if has < newest(status)]
+    users = [(THIS_MACHINE, status.cluster.version)]
+    users += [(one.mountpoint, one.file_version) for one in records if one.client in names]
+    return [(who, version) for who, version in users if version < newest(status)]
 
 
-def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
-    """Return entries for the machine, mounts, replicas and clients whose cluster.toml is outdated or forked."""
-    latest = newest(status)
+def older(status: ClusterStatus, records: Sequence[MountRecord]) -> Iterator[tuple[str, int | None]]:
+    """Yield the machine, mounts, replicas and clients whose cluster.toml is outdated or forked, with its version."""
+    yield from older_here(status, records)
     forks = forked(status)
-    outdated = older_here(status, records)
     for server, replica in status.replicas.items():
-        version = replica.file_version
-        if server in forks:
-            text = f"replica {server} uses a fork of version {version}: first compare with qunfs client list"
-            outdated.append(OutdatedConfig(f"replica {server}", version, text))
-        elif version is not None and version < latest:
-            outdated.append(OutdatedConfig(f"replica {server}", version, f"replica {server} uses version {version}"))
-    for client, missed in cut_off(status):
-        text = (
-            f"client {client} does not reach {named('replica', servers_of(missed))}, as if its cluster.toml were older"
-        )
-        outdated.append(OutdatedConfig(f"client {client}", None, text))
-    return outdated
+        if server in forks or (replica.file_version and replica.file_version < newest(status)):
+            yield f"replica {server}", replica.file_version
+    for client, _ in cut_off(status):
+        yield f"client {client}", None
 
 
 def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
-    """Yield the name of each connected client that does not reach some running replicas, and a bitmap of those."""
-    answering = mask_of(list(status.replicas))
+    """Yield the name of each connected client that does not reach some running replicas, and a bitmap of those.
+
+    Connections are counted, because other programs with the same keys, such as this one, may reach all replicas.
+    """
     for client in status.cluster.clients:
-        served = mask_of([server for server, one in status.replicas.items() if client.index in one.clients])
-        if answering & ~served and status.cluster.quorums.exceeds_malevolent(served):
-            yield client.name, answering & ~served
+        programs = status.highest({server: one.programs_min[client.index] for server, one in status.replicas.items()})
+        if missed := [server for server, one in status.replicas.items() if one.programs_max[client.index] < programs]:
+            yield client.name, mask_of(missed)
+
+
+def usable_types(status: ClusterStatus) -> Iterator[tuple[str, list[int | None]]]:
+    """Yield each user-defined type that b+1 replicas report, with its versions that a quorum has.
+
+    Silent replicas may have any version.  A replica whose file has changed has none, since it is about to restart.
+    """
+    for name in sorted({name for one in status.replicas.values() for name in one.types}):
+        versions = {server: one.types[name] for server, one in status.replicas.items() if name in one.types}
+        usable = []
+        for version in set(versions.values()) - {0}:
+            is_real = status.is_believed(server for server in versions if versions[server] == version)
+            holders = [server for server in versions if status.replicas[server].has_type(name, version)]
+            if is_real and status.cluster.quorums.contains_quorum(mask_of(holders + status.silent())):
+                usable.append(version)
+        if status.is_believed(versions):
+            yield name, usable
 
 
 def identity_of(cluster: Cluster, server: int) -> str:

@@ -4,13 +4,15 @@ A server counts as faulty if one of its problems (:mod:`.problems`) has an impac
 from the other servers.  :func:`obstacles` has the exceptions, without which some clusters could never be repaired.
 
 A lying server can report problems that it does not have, so each such command also has ``--force``.
+
+The recording rule ``qunfs:server_fit`` in ``deploy/monitoring/alerts.yml`` is :func:`faults` for Prometheus.
 """
 
 from collections.abc import Sequence
 from enum import Enum
 from typing import Final
 
-from qunfs.admin.health.codes import BLOCKS, CONFIG, METADATA, VOTES, Code, Impact, Problem
+from qunfs.admin.health.codes import CONFIG, FAULT, METADATA, VOTES, Code, Impact, Problem
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.view import ClusterView
 from qunfs.base.formatting import quoted
@@ -27,14 +29,15 @@ class Action(Enum):
     it ignores.
     """
 
-    STOP = "cannot stop now", VOTES | METADATA | BLOCKS
-    ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
-    REBUILD = "cannot start empty now", VOTES | METADATA | BLOCKS
-    REPLACE = "cannot be replaced now", VOTES | METADATA | BLOCKS | CONFIG
+    # A type is changed by restarting the servers in turn.
+    STOP = "cannot stop now", FAULT, Code.TYPES_DIFFER
+    ROTATE = "cannot get other keys now", FAULT | CONFIG
+    REBUILD = "cannot start empty now", FAULT
+    REPLACE = "cannot be replaced now", FAULT | CONFIG
     # A resize tolerates lying servers, and is a way to get rid of one.
-    RESIZE = "cannot be retired now", VOTES | METADATA | BLOCKS, Code.SERVER_LIES
+    RESIZE = "cannot be retired now", FAULT, Code.SERVER_LIES
     # Wait for a newly started server.  Ignore its blocks, because only a client can restore them, and only afterwards.
-    JOIN = "is not ready", VOTES | METADATA
+    JOIN = "is not ready", VOTES | METADATA, Code.TYPES_DIFFER
 
     def __init__(self, refusal: str, needs: Impact, *ignored: Code) -> None:
         self.refusal = refusal
@@ -42,8 +45,8 @@ class Action(Enum):
         self.ignored = ignored
 
 
-def faults(view: ClusterView, action: Action) -> list[Problem]:
-    """Return the problems that make a server count as faulty for an action."""
+def faults(view: ClusterView, action: Action = Action.REBUILD) -> list[Problem]:
+    """Return the problems that make a server count as faulty for an action.  A server without any is fit."""
     return [one for one in problems(view) if one.code.impact & action.needs and one.code not in action.ignored]
 
 
@@ -64,10 +67,7 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     # A server that stays needs its links.  One that is replaced must not be able to prevent that by refusing its peers.
     if action is Action.REPLACE:
         others = [problem for problem in others if not _is_only_link_to(server, problem)]
-    faulty_servers = {problem.server for problem in others} - {None}
-    if action is Action.RESIZE or len(faulty_servers) >= view.cluster.t:
-        return others
-    return [problem for problem in others if problem.server is None]
+    return others if action is Action.RESIZE or not faults_left(view, others) else []
 
 
 def _is_only_link_to(server: int | None, problem: Problem) -> bool:
@@ -96,17 +96,19 @@ def require(view: ClusterView, action: Action, server: int) -> None:
         raise LocalError(f"server {server} {action.refusal}: {describe(found)}. See: {status}; --force does it anyway")
 
 
-def faults_left(view: ClusterView) -> int:
-    """Return how many more server failures, including the loss of their disks, the cluster can tolerate."""
-    return max(0, view.cluster.t - len({one.server for one in faults(view, Action.REBUILD)}))
+def faults_left(view: ClusterView, found: Sequence[Problem] | None = None) -> int:
+    """Return how many more servers may fail, or lose their disks, given all faults or only those in ``found``."""
+    unfit = {one.server for one in (faults(view) if found is None else found)}
+    return 0 if None in unfit else max(0, view.cluster.t - len(unfit))
 
 
 def still_restarting(view: ClusterView, server: int) -> list[Problem]:
     """Return the problems that show that a server has not finished restarting.  Ignore those that no restart cures."""
-    lasting = (Code.DISK_FULL, Code.DATA_DAMAGED, Code.CLOCK_WRONG, Code.SERVER_LIES)
+    lasting = {Code.DISK_FULL, Code.DATA_DAMAGED, Code.CLOCK_WRONG, Code.SERVER_LIES}
+    lasting |= {Code.TYPE_MISSING, Code.CLIENT_CUT_OFF}
     return [one for one in faults(view, Action.JOIN) if one.server == server and one.code not in lasting]
 
 
 def describe(found: Sequence[Problem]) -> str:
-    """Join problems into one line."""
-    return "; ".join(map(str, found))
+    """Join problems into one line.  A client that is in the way gets its remedy, since waiting may never help."""
+    return "; ".join(f"{one} ({one.remedy})" if one.code is Code.CLIENT_CUT_OFF else str(one) for one in found)

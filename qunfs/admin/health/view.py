@@ -114,6 +114,8 @@ class ClusterView:
     """False if this machine has only a server's keys.  Those can neither read ``records`` nor run the probe."""
     records: PublishedRecords = field(default_factory=PublishedRecords)
     resize: ResizeProgress | None = None
+    predecessors: ClusterStatus | None = None
+    """In a view of a resize's new servers, the status of the old ones, whose types they need."""
     probe: ProbeResult | None = None
     inconsistent_snapshot: CatalogEntry | None = None
     """The newest snapshot, if it is not crash-consistent."""

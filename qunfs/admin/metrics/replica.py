@@ -106,6 +106,13 @@ class ReplicaMetrics:
         yield make.one("disk_full", "1 while the replica has no disk space for new objects.", status.is_full)
         yield make.one("disk_nearly_full", "1 while its disk has little space left.", status.is_nearly_full)
         yield make.one("lacks_data", "1 while it waits for its disk, or to be rebuilt.", status.lacks_data is not None)
+        yield make.one("lacks_registers", "1 while it lacks registers.", status.lacks_registers is not None)
+        types = {f"{name}:{version:x}": 1 for name, version in status.types.items() if version}
+        yield make.by("type", "has_type", "1 for each name and version of a type of yours that it serves.", types)
+        least = {name: status.programs_min[client] for client, name in names.items()}
+        yield make.by("client", "programs_min", "Connections of a client that are surely not for registers.", least)
+        most = {name: status.programs_max[client] for client, name in names.items()}
+        yield make.by("client", "programs_max", "Connections of a client that may not be for registers.", most)
         yield make.one("in_drill", "1 while it is faulty on purpose, in a drill.", bool(status.drill))
         yield make.one("clock_seconds", "The time by the replica's clock.", time.time_ns() / 1e9)
         yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)

@@ -32,10 +32,11 @@ def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]
     for file in files:
         _require_private(cluster, file)
         try:
-            methods = _load(file).methods
+            kind = _load(file)
         except LocalError as error:
             raise LocalError(f"{file}: {error}; fix or remove that file") from error
-        for method in methods.values():
+        registry.own_types[kind.name] = kind.version, kind.source
+        for method in kind.methods.values():
             register(registry, method)
     return [file.stem for file in files]
 

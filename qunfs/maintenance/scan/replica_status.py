@@ -4,6 +4,7 @@ The replica may lie or run another release, so invalid fields are ignored.
 """
 
 import math
+from collections import Counter
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final
@@ -19,6 +20,7 @@ _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier",
 _TEXT_MAX: Final = 400
 _TYPES_MAX: Final = 4096
 _RELEASE_MAX: Final = 80
+_UNCOUNTED: Final = 1 << 32
 _FREE_MIN: Final = 16 << 20
 _FREE_AMPLE: Final = 1 << 30
 
@@ -87,11 +89,18 @@ class ReplicaStatus:
         self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in report else None
         failure = report.get("rewrite_failure")
         self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
-        self.clients = set(valid_items(int, report.get("clients")))
-        """Numbers of the clients that are connected to the replica."""
+        # Protocol 18 says only which clients are connected, and which types are installed.
+        connected = [(client, 1, _UNCOUNTED) for client in valid_items(int, report.get("clients"))]
+        connected += valid_items(tuple[int, int, int], report.get("client_connections"))
+        self.programs_min = Counter({client: least for client, least, _ in connected})
+        """Number of each client's connections from programs that dial every replica.  Clients of registers do not."""
+        self.programs_max = Counter({client: most for client, _, most in connected})
+        """The same, including the connections whose use is unknown because they have sent nothing."""
         self.older_clients = set(valid_items(int, report.get("older_clients")))
         """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
-        self.types = str(self.values.get("types", ""))[:_TYPES_MAX].split()
+        versions = dict(valid_items(tuple[str, int], report.get("type_versions")))
+        self.types = {name: versions.get(name) for name in str(self.values.get("types", ""))[:_TYPES_MAX].split()}
+        """The version of each user-defined type: 0 if its file has changed since the start, and None if unknown."""
         unreached = valid_items(tuple[int, str], report.get("unreached"))
         self.unreached = {server: why[:_TEXT_MAX] for server, why in unreached}
         """Map from each server that the replica cannot reach to the reason."""
@@ -112,6 +121,10 @@ class ReplicaStatus:
         """Return a numeric field of the report, or 0 if it is missing or invalid."""
         value = self.values.get(name)
         return value if isinstance(value, int | float) and 0 <= value < 2**64 else 0
+
+    def has_type(self, name: str, version: int | None) -> bool:
+        """Return whether the replica has this version of a user-defined type.  An unknown version matches any."""
+        return name in self.types and (version is None or self.types[name] in (version, None))
 
     def has_seen_start(self, server: int) -> bool:
         """Return whether the replica knows of an earlier start of a server."""

@@ -149,6 +149,8 @@ class Registry:
         """Function that returns the volume in which this version of an object lies, or 0."""
         self.awaited_row: Callable[[ObjectView, int, bytes], bytes] | None = None
         """Function that returns the key of the row that a client's Watch for a name waits for, or ``b""``."""
+        self.own_types: Final[dict[str, tuple[int, bytes]]] = {}
+        """Map from the name of each user-defined type to its version and its source text."""
         for name in (VOID, GROUP, CHAIN):  # For GROUP and CHAIN the members run, and this body never does.
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 

@@ -24,6 +24,7 @@ from qunfs.protocol.model.messages import ListObjects, Query, QueryItem
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
+from tests.support.commands import here, told
 from tests.support.killing import kill_replica
 from tests.support.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
 
@@ -257,6 +258,31 @@ async def test_rebuild_carries_the_objects_fsck_passes_and_a_dump_has_them(clust
     dumped = command("dump", cluster.directory, tmp_path / "dump")
     assert dumped.returncode == 0, dumped.stderr
     assert f'"object":"{id_of("shelf", name):016x}"' in (tmp_path / "dump").read_text()
+
+
+def test_a_type_is_changed_one_server_at_a_time_and_an_old_copy_is_a_fault(tmp_path):
+    made = qunfs.create_cluster(tmp_path / "c", b=0, t=1)
+
+    def health():
+        status = told("status", made.directory)
+        return [(one["code"], one["server"]) for one in status["problem_details"]], status["faults_left"]
+
+    def change(server):
+        (made.types_directory(server) / "shelf.py").write_text(SOURCE + "# edited\n")
+        assert here("upgrade", made.directory, "--restart", "--server", server, "--timeout", 60)[0] == 0
+
+    try:
+        qunfs.start_cluster(made, types=[shelf], durability="async")
+        change(0)
+        assert health() == ([("TYPE_MISSING", 0)], 0)
+        change(1)
+        assert health() == ([("TYPES_DIFFER", None)], 0)
+        change(2)
+        assert health() == ([("TYPE_MISSING", 3)], 0)
+        change(3)
+        assert health() == ([], 1)
+    finally:
+        qunfs.stop_cluster(made)
 
 
 def test_too_many_replicas_without_data_are_not_started(cluster):

@@ -5,12 +5,13 @@ import pytest
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 
 LISTS = ("clients", "older_clients", "client_releases", "unreached", "suspects", "litter", "growth", "unsettled")
+LISTS += ("client_connections", "type_versions")
 
 
 @pytest.mark.parametrize("lie", [None, 1.5, "12", b"12", {1: 2}, [True, None, "1", b"1", [], [1], {1: 2}, [1, b"x"]]])
 def test_a_list_of_the_wrong_shape_counts_as_empty(lie):
     status = ReplicaStatus(dict.fromkeys(LISTS, lie))
-    assert not any((status.clients, status.older_clients, status.client_releases, status.unreached))
+    assert not any((status.programs_max, status.older_clients, status.client_releases, status.unreached))
     assert not any((status.suspects, status.abandoned_records, status.growth, status.unsettled))
 
 

@@ -8,6 +8,10 @@ from typing import Any
 
 import pytest
 
+from qunfs import cluster
+from qunfs.admin.health.codes import FAULT, Code
+from qunfs.admin.health.stop_safety import faults_left
+from tests.support.health_views import CASES, view_of
 from tests.support.prometheus import MONITORING, PROGRAMS
 
 pytestmark = pytest.mark.long
@@ -24,6 +28,7 @@ OF_REPLICAS = {
     "qunfs_replica_disk_full": "0",
     "qunfs_replica_disk_nearly_full": "0",
     "qunfs_replica_lacks_data": "0",
+    "qunfs_replica_lacks_registers": "0",
     "qunfs_replica_files_deleted": "0",
     "qunfs_replica_damaged_objects": "0",
     "qunfs_replica_repairs_since_empty": "0",
@@ -79,13 +84,41 @@ FAULTS = [
     ("ServerLies", 'evidence.*server="0"', "2"),
 ]
 """The alerts, a pattern for the series that differ, and their values."""
+CAUSES = {
+    "REPLICA_DOWN": ("host0", "_"),
+    "REPLICA_STARTING": ("ready.*host0", "0"),
+    "REPLICA_REBUILDING": ("ready.*host0", "0"),
+    "DATA_MISSING": ("ready.*host0", "0"),
+    "REGISTERS_MISSING": ("registers.*host0", "1"),
+    "START_UNACKNOWLEDGED": ("unnoted.*host0", "1"),
+    "DISK_FULL": ("disk_full.*host0", "1"),
+    "DISK_SPACE_LOW": ("nearly_full.*host0", "1"),
+    "DATA_DELETED": ("deleted.*host0", "1"),
+    "DATA_DAMAGED": ("damaged.*host0", "1"),
+    "DATA_REPAIRED": ("since_empty.*host0", "1"),
+    "CLOCK_WRONG": ("clock.*host0", "3600+60"),
+    "CLOCK_SKEWED": ("clock.*host0", "60+60"),
+    "LINK_BROKEN": ('replica_reaches.*peer="1"', "0"),
+    "TYPE_MISSING": ("has_type.*host0", "_"),
+    "TYPES_DIFFER": ("has_type.*host[01]", "_"),
+    "CLIENT_CUT_OFF": ("programs.*host0", "1"),
+    "SERVER_LIES": ('evidence.*server="0"', "2"),
+    "SERVER_IN_DRILL": ("in_drill.*host0", "1"),
+    "CONFIG_OUTDATED": ("version.*host0", "1"),
+    "BLOCK_SERVER_DOWN": ("blocks_up.*host0", "0"),
+    "BLOCKS_LOST": ("losses.*host0", "1"),
+}
+"""For a problem of ``qunfs status``, a pattern for the series that show it, and their values."""
 
 
 def healthy() -> dict[str, str]:
     mount = 'job="qunfs-mounts",instance="laptop",client="c",mount="/m"'
     pages = {mount: OF_MOUNTS, 'job="qunfs-upkeep",instance="admin",task="gc"': OF_UPKEEP}
     for server in range(6):
-        pages[f'job="qunfs-replicas",instance="host{server}",server="{server}"'] = OF_REPLICAS
+        replica = f'job="qunfs-replicas",instance="host{server}",server="{server}"'
+        pages[replica] = OF_REPLICAS
+        pages[f'{replica},type="tally:1"'] = {"qunfs_replica_has_type": "1"}
+        pages[f'{replica},client="c"'] = {"qunfs_replica_programs_min": "2", "qunfs_replica_programs_max": "2"}
         pages[f'{mount},server="{server}"'] = OF_MOUNTS_BY_SERVER
     for peer in (1, 6):
         pages[f'job="qunfs-replicas",instance="host0",server="0",peer="{peer}"'] = {"qunfs_replica_reaches": "1"}
@@ -124,6 +157,21 @@ def test_each_alert_fires_on_a_fault_that_is_there_at_the_first_scrape(tmp_path:
             if "_total" in series["series"] and not re.search(pattern, series["series"]):
                 series["values"] = "0x32"
         cases.append(one | {"promql_expr_test": [firing("31m" if "Learning" in alerts else "20m", alerts)]})
+    evaluate(cases, tmp_path)
+
+
+def test_the_dashboard_counts_faults_as_status_does(tmp_path: Path) -> None:
+    only_seen_by_asking = {"NAME_LOOKUP_FAILED", "BLOCK_SERVER_FAILING"}
+    assert {code.name for code in Code if code.impact & FAULT} - set(CAUSES) == only_seen_by_asking
+    made = cluster.create(tmp_path / "c", b=1, clients=1, contents="replicated")
+    panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
+    (query,) = [panel["targets"][0]["expr"] for panel in panels if panel["title"] == "Further faults tolerated"]
+    cases = []
+    for code, series in CAUSES.items():
+        samples = [{"labels": "{}", "value": faults_left(view_of(made, **CASES[code]))}]
+        expression = f"clamp_min(sum({query.replace('$filesystem', 'f')}), 0)"
+        asked = {"expr": expression, "eval_time": "2m", "exp_samples": samples}
+        cases.append(case("", *series) | {"name": code, "promql_expr_test": [asked]})
     evaluate(cases, tmp_path)
 
 

@@ -197,6 +197,7 @@ def test_dashboard_and_alerts_follow_a_run_with_failures(system: System, nfs_log
         return names - {"BlocksNearlyFull"}  # which depends on this machine
 
     upkeep = address_in(made.directory / "log/upkeep.log")
+    of_own_types = "qunfs_replica_has_type"
     with scraping({"qunfs-replicas": replicas, "qunfs-mounts": clients, "qunfs-upkeep": [upkeep]}, tmp_path) as query:
         subprocess.run([PROGRAMS / "promtool", "check", "rules", MONITORING / "alerts.yml"], check=True)
         for address in (replicas[0], upkeep, *clients):
@@ -218,7 +219,7 @@ def test_dashboard_and_alerts_follow_a_run_with_failures(system: System, nfs_log
             eventually(firing, {"ClockOff"}.__eq__)
             working = ("Updates", "Block requests", "Operations of mounts", "Further faults tolerated")
             eventually(panels, lambda shown: min(shown.values()) >= 0 and all(shown[title] for title in working))
-            for name in set(re.findall(r"qunfs_\w+", (MONITORING / "alerts.yml").read_text())):
+            for name in set(re.findall(r"qunfs_\w+", (MONITORING / "alerts.yml").read_text())) - {of_own_types}:
                 assert query(f"last_over_time({name}[10m])"), name
             kill_replica(made, 0)
             eventually(firing, {"ClockOff", "ReplicaDown"}.__eq__)

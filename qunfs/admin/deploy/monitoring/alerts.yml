@@ -3,6 +3,46 @@
 groups:
   - name: qunfs
     rules:
+      - record: qunfs:believed_type
+        expr: >-
+          count by (filesystem, type) (qunfs_replica_has_type)
+          > on (filesystem) group_left () max by (filesystem) (qunfs_replica_faults_tolerated)
+
+      - record: qunfs:clock_ahead_seconds
+        expr: qunfs_replica_clock_seconds - timestamp(qunfs_replica_clock_seconds)
+
+      # 1 for a server that qunfs status does not count as faulty.  One that is down has no series: REPLICA_DOWN.
+      - record: qunfs:server_fit
+        expr: |-
+          qunfs_replica_ready == 1  # REPLICA_STARTING REPLICA_REBUILDING DATA_MISSING
+          unless on (filesystem, server) (
+            qunfs_replica_lacks_registers > 0  # REGISTERS_MISSING
+            or qunfs_replica_unnoted > 0  # START_UNACKNOWLEDGED
+            or qunfs_replica_disk_full > 0  # DISK_FULL
+            or qunfs_replica_files_deleted > 0  # DATA_DELETED
+            or qunfs_replica_damaged_objects > 0  # DATA_DAMAGED
+            or qunfs_replica_in_drill > 0  # SERVER_IN_DRILL
+            or qunfs_blocks_up == 0  # BLOCK_SERVER_DOWN
+            or qunfs_blocks_losses > 0  # BLOCKS_LOST
+            or qunfs_client_evidence == 2  # SERVER_LIES
+            or abs(qunfs:clock_ahead_seconds  # CLOCK_WRONG
+                   - on (filesystem) group_left () quantile by (filesystem) (0.5, qunfs:clock_ahead_seconds)) > 600
+            or (qunfs_replica_reaches == 0  # LINK_BROKEN
+                and on (filesystem, peer) label_replace(qunfs_replica_ready, "peer", "$1", "server", "(.*)"))
+            or qunfs_replica_programs_max  # CLIENT_CUT_OFF
+               < on (filesystem, client) group_left ()
+               floor(quantile by (filesystem, client) (0.5, min_over_time(qunfs_replica_programs_min[1m])))
+            or (count by (filesystem, server) (qunfs_replica_has_type and on (filesystem, type) qunfs:believed_type)
+                or on (filesystem, server) 0 * qunfs_replica_ready)  # TYPE_MISSING TYPES_DIFFER
+               < on (filesystem) group_left () count by (filesystem) (qunfs:believed_type))
+          or 0 * qunfs_replica_ready
+
+      # Like faults_left in qunfs status, but below 0 if more servers are faulty than the cluster tolerates.
+      - record: qunfs:further_faults_tolerated
+        expr: >-
+          sum by (filesystem) (qunfs:server_fit)
+          - max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
+
       - alert: QunfsReplicaDown
         expr: up{job="qunfs-replicas"} == 0
         for: 2m
@@ -13,14 +53,7 @@ groups:
           description: Run qunfs status, which says why. Stop no other server meanwhile.
 
       - alert: QunfsTooManyFaults
-        expr: >-
-          sum by (filesystem) (
-            0 * (qunfs_replica_disk_full > 0 or qunfs_replica_damaged_objects > 0 or qunfs_replica_unnoted > 0
-                 or qunfs_replica_files_deleted > 0 or qunfs_replica_in_drill > 0
-                 or qunfs_blocks_losses > 0 or qunfs_blocks_up == 0)
-            or qunfs_replica_ready)
-          < max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
-          or max(up{job="qunfs-replicas"}) == 0
+        expr: qunfs:further_faults_tolerated < 0 or max(up{job="qunfs-replicas"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:

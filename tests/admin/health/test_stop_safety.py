@@ -1,0 +1,125 @@
+"""Servers that count as faulty because of a type that they lack, or a client that does not reach them."""
+
+from dataclasses import replace
+
+import pytest
+
+from qunfs import cluster
+from qunfs.admin import drill
+from qunfs.admin.health import collect, direct_queries
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.problems import problems
+from qunfs.admin.health.stop_safety import Action, describe, faults, faults_left, obstacles, still_restarting
+from qunfs.host.drill_faults import Fault
+from tests.support.health_views import everywhere, view_of
+
+TYPES = {
+    "1": {"types": "tally", "type_versions": [("tally", 1)]},
+    "2": {"types": "tally", "type_versions": [("tally", 2)]},
+    "e": {"types": "tally", "type_versions": [("tally", 0)]},  # Its file was edited since it started.
+    "u": {"types": "tally"},  # It runs the previous release.
+    "-": {},
+    "x": None,
+}
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    return cluster.create(tmp_path_factory.mktemp("safety") / "c", b=1, clients=1)
+
+
+def with_types(made, servers):
+    return view_of(made, {server: TYPES[letter] for server, letter in enumerate(servers)})
+
+
+def having(view, code):
+    return [one.server for one in problems(view) if one.code is code]
+
+
+@pytest.mark.parametrize(
+    ("servers", "lacking", "differ"),
+    [
+        ("111111", [], False),
+        ("111-11", [3], False),
+        ("111211", [3], False),
+        ("111e11", [3], False),
+        ("x11-11", [3], False),
+        ("uuu-uu", [3], False),
+        ("uuu111", [], False),
+        ("u11111", [], False),
+        ("u11211", [3], False),
+        ("1-----", [], False),
+        ("1xxxx-", [], False),
+        ("11----", [], True),
+        ("1111--", [], True),
+        ("111222", [], True),
+        ("eeeeee", [], True),
+    ],
+)
+def test_a_server_needs_the_types_of_a_quorum(made, servers, lacking, differ):
+    view = with_types(made, servers)
+    assert having(view, Code.TYPE_MISSING) == lacking
+    assert having(view, Code.TYPES_DIFFER) == [None] * differ
+    assert faults_left(view) == (not lacking and not differ and "x" not in servers)
+    assert bool(drill.obstacle(view, 5, Fault.DIE)) == (not faults_left(view))
+
+
+@pytest.mark.parametrize(("old", "edited", "new"), ["1e2", "eee", "ee2", "--1", "1e-"])
+def test_a_type_can_be_changed_added_or_removed_one_server_at_a_time(made, old, edited, new):
+    for server in range(6):
+        assert not obstacles(with_types(made, new * server + edited + old * (5 - server)), Action.STOP, server)
+        assert not still_restarting(with_types(made, new * (server + 1) + old * (5 - server)), server)
+
+
+def test_the_new_servers_of_a_resize_need_the_types_of_the_old_ones(made):
+    new = replace(with_types(made, "1122--"), predecessors=with_types(made, "111111").status)
+    assert [one.server for one in faults(new, Action.JOIN)] == [2, 3, 4, 5]
+
+
+def connected(least, most):
+    return {"client_connections": [(1, least, most)]}
+
+
+@pytest.mark.parametrize(
+    ("reports", "missed"),
+    [
+        pytest.param(everywhere(**connected(2, 2)) | {3: connected(1, 1)}, [3], id="one of two programs"),
+        pytest.param(everywhere(**connected(2, 2)) | {3: connected(1, 2)}, [], id="nothing sent there"),
+        pytest.param(everywhere(**connected(1, 1)) | dict.fromkeys(range(4), connected(1, 2)), [], id="registers"),
+        pytest.param(everywhere(**connected(1, 1)) | {3: connected(9, 9)}, [], id="liar"),
+        pytest.param(everywhere(**connected(2, 2)) | {3: {}}, [], id="previous release"),
+    ],
+)
+def test_a_server_is_faulty_while_a_program_does_not_reach_it(made, reports, missed):
+    view = view_of(made, reports)
+    assert having(view, Code.CLIENT_CUT_OFF) == missed
+    assert faults_left(view) == (not missed)
+
+
+def test_a_client_that_shuns_servers_is_named_and_can_be_removed(made):
+    reports = dict.fromkeys(range(2, 6), {"clients": []})  # noqa: RUF024 - never changed
+    view = view_of(made, reports)
+    assert f"qunfs client remove {made.directory} client-1" in describe(obstacles(view, Action.STOP, 0))
+    assert not still_restarting(view, 3)
+    assert not faults(view_of(replace(made, clients=()), reports))
+
+
+@pytest.mark.parametrize(("away_s", "left"), [(2, 1), (60, 0)])
+def test_a_client_gets_time_to_reconnect(made, monkeypatch, away_s, left):
+    class Clock:
+        now = 0.0
+
+        def monotonic(self):
+            return self.now
+
+        def sleep(self, seconds):
+            self.now += seconds
+
+    def status_as(*_):
+        return view_of(made, {3: {"clients": [] if clock.now < away_s else [1]}}).status
+
+    monkeypatch.setattr(collect, "time", clock := Clock())
+    monkeypatch.setattr(direct_queries, "status_as", status_as)
+    view = view_of(made, {3: {"clients": []}})
+    collect._query_replicas(view, None, 1)
+    assert faults_left(view) == left
