@@ -205,6 +205,16 @@ def test_two_dumps_with_one_process_id_do_not_touch_each_others_drafts(tmp_path:
     assert [path.read_text() for path in tmp_path.iterdir()] == ["slow"]
 
 
+def test_a_dump_removes_the_draft_of_a_killed_one(tmp_path: Path) -> None:
+    with _output(str(tmp_path / "d[1]")):
+        (draft,) = tmp_path.iterdir()
+    draft.write_text("killed")
+    (tmp_path / ".d[1].mine.part").touch()
+    with _output(str(tmp_path / "d[1]")):
+        pass
+    assert {path.name for path in tmp_path.iterdir()} == {"d[1]", ".d[1].mine.part"}
+
+
 def test_who_may_not_act_for_root_is_told_so(six: Cluster, tmp_path: Path) -> None:
     toml = six.directory / "cluster.toml"
     before = toml.read_text()
