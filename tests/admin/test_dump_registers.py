@@ -12,7 +12,9 @@ from qunfs.admin.salvaged_registers import _one_per_server
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import Cluster, load
 from qunfs.host import processes
+from qunfs.maintenance.dump.loading import Load
 from qunfs.maintenance.dump.version_choice import Disk
+from qunfs.protocol.model.errors import LocalError
 from qunfs.registers.variants import Variant, a_masking, self_timed_dissemination, u_dissemination, u_masking
 from tests.support.clusters import running
 from tests.support.upkeep_cluster import said_here
@@ -94,6 +96,18 @@ def test_a_stored_dump_of_protocol_18_loads(tmp_path: Path) -> None:
         assert read(new, {(u_dissemination(0), b"greeting"): b""}) == {(u_dissemination(0), b"greeting"): b"hello"}
         said_here("dump", new.directory, tmp_path / "again", code=4)  # This cluster has no block servers.
     assert (tmp_path / "again").read_bytes().splitlines()[1:-1] == STORED.read_bytes().splitlines()[1:-1]
+
+
+@pytest.mark.full
+def test_a_load_that_cannot_be_rerun_has_withdrawn_its_permission(tmp_path: Path, monkeypatch) -> None:
+    async def killed_at_the_end(*arguments, run=Load.run):
+        await run(*arguments)
+        raise LocalError("killed")
+
+    monkeypatch.setattr(Load, "run", killed_at_the_end)
+    with running(tmp_path / "d", b=0) as new:
+        said_here("load", STORED, new.directory, code=1)
+        assert not load(new.directory).loads_objects
 
 
 def test_the_disks_of_one_server_or_place_do_not_confirm_each_other() -> None:

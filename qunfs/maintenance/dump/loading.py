@@ -199,20 +199,23 @@ class Load:
         file: BinaryIO,
         on_replicated: Callable[[], Awaitable[None]] | None = None,
         on_registers: Callable[[Iterable[RegisterLine]], Awaitable[None]] | None = None,
-        on_objects: Callable[[], Awaitable[None]] | None = None,
+        on_objects: Callable[[bool], Awaitable[None]] | None = None,
     ) -> TrailerLine:
         """Load a dump from a file, and return its last line.  Raise LocalError on failure, naming any invalid line.
 
         If any file has replicated contents, ``on_replicated`` is called before the files become visible.  So is
-        ``on_registers``, which must store them.  ``on_objects`` is called before any user-defined object is stored.
+        ``on_registers``, which must store them.  ``on_objects`` is called with True before any user-defined object is
+        stored, and with False before the files become visible, since the load cannot be rerun after that.
         """
         with TemporaryFile() as self._deferred:
             end = await self._store_tree(file)
             if self.own_objects and on_objects:
-                await on_objects()
+                await on_objects(True)
             self.kept_objects = await load_own_objects(self._core, self._deferred_lines(ObjectLine))
             if on_registers:
                 await on_registers(self._deferred_lines(RegisterLine))
+        if self.own_objects and on_objects:
+            await on_objects(False)
         assert self._open is not None
         if self.replicated and on_replicated:
             await on_replicated()
