@@ -31,7 +31,7 @@ from qunfs.maintenance.upkeep import garbage_collection, job_progress, job_recor
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.mount_heartbeats import suspects_to_report
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
-from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup
+from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup, OldClusterGroup
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, SuspicionReason
 
@@ -69,7 +69,7 @@ async def surveying(
 
         source_servers = None
         if source is not None:
-            source_servers = BlockServerGroup(await connected(BlockClient(source)))
+            source_servers = OldClusterGroup(await connected(BlockClient(source)))
         servers = BlockServerGroup(await connected(BlockClient(core.cluster, client)), source_servers)
         cipher = ContentsCipher(core.cluster.contents_key(client))
         inventory = stack.enter_context(BlockInventory(core.cluster.n))

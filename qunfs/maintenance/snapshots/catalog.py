@@ -315,6 +315,7 @@ class Catalog:
 
         Raise LocalError if the newest candidate is suspect.
         """
+        found = [one for one in found if not _is_late_copy(one, found)]
         listed = sorted([*(one.listing for one in found), *self.headless])
         listed = [one for one in listed if before_s is None or one.at_ns < before_s * 1e9]
         after_ns = max((one.head.after_ns for one in found if not self._doubt(one.listing)), default=0)
@@ -369,6 +370,12 @@ class Catalog:
             return None if sealed is None else parse_head_untrusted(self._seal.open(sealed))
         except Damaged:
             return None
+
+
+def _is_late_copy(copy: Snapshot, found: Sequence[Snapshot]) -> bool:
+    """Return whether a snapshot sorts after a newer one, only because the servers date it by when they got it."""
+    taken = (one.listing for one in found if one.listing.takers)
+    return not copy.listing.takers and any(copy.claimed_ns < one.at_ns < copy.listing.at_ns for one in taken)
 
 
 def _without_dumps(found: Sequence[Snapshot], before_s: float | None, warn: Callable[[str], None]) -> list[Snapshot]:

@@ -1,6 +1,7 @@
 """Scrub the live files and the snapshots, then notify the block servers that their lost data has been restored.
 
-This is how a new or emptied block server gets its blocks, pins and catalog rows.
+This is how a new or emptied block server gets its blocks, pins and catalog rows.  The snapshots of an old cluster are
+scrubbed like the cluster's own, which copies them.
 
 A block is *short* if it is readable but has too few copies, and *lost* if it has no readable copy.  A server's *losses*
 are its own report that it has lost data, which it keeps until a scrub clears it.
@@ -9,23 +10,24 @@ are its own report that it has lost data, which it keeps until a scrub clears it
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import batched
 from typing import Final
 
 from qunfs.base.causes import FEW_COPIES
+from qunfs.base.formatting import quoted
 from qunfs.client.blocks import tree
 from qunfs.client.driver.registers import Registers
 from qunfs.cluster.snapshots import KEPT_MAX
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
-from qunfs.maintenance.snapshots.pinning import SnapshotPinner, pin_margin_s
+from qunfs.maintenance.snapshots.pinning import SnapshotPinner, pin_margin_s, require_within_keep_max
 from qunfs.maintenance.snapshots.table import ID_BYTES, parse_node_untrusted
 from qunfs.maintenance.upkeep import missing_blocks
 from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.job_progress import ScrubPosition, save_undecryptable, undecryptable
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub, ScrubResult
-from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies
+from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, OldClusterGroup
 from qunfs.net.blocks import placing
 from qunfs.net.blocks.messages import NAMES_MAX
 from qunfs.net.blocks.names import HOLE
@@ -41,6 +43,10 @@ Otherwise, copies of forged snapshots could use up the rows that the client need
 """
 _ATTEMPTS: Final = 3
 _CROWDED: Final = "its catalog is full, perhaps of forged snapshots, or it has just dropped some"
+_TOO_FEW: Final = (
+    "too few old block servers answer to find all snapshots; run on their machines: qunfs contents serve %s; "
+    "if they are lost for good, scrub without --from"
+)
 _TABLE_DEPTH_OFFSET: Final = 0x100
 """Offset added to the depth of a node of a snapshot's metadata table, to distinguish it from a file's tree node."""
 
@@ -153,12 +159,37 @@ class _SnapshotScrubber:
         self._are_live_files_done = are_live_files_done
         self._pinner.leave_out_those_yet_to_drop()
         snapshots = await self._catalog.snapshots()
+        source = self._holders.source  # That of a resize lists nothing that the resize has not carried over.
+        foreign = await self._only_in(source, snapshots) if isinstance(source, OldClusterGroup) else []
+        snapshots += foreign
         if snapshots:
             await self._pinner.follow_servers(self._catalog.now_ns)
         self._scrub.done.damaged_snapshots += [listing.id for listing in self._catalog.headless]
         await self.visit(snapshots)
         if not self._dry_run:
-            await self._enter(snapshots)
+            await self._enter(snapshots, foreign)
+
+    async def _only_in(self, source: OldClusterGroup, own: Sequence[Snapshot]) -> list[Snapshot]:
+        """Return the snapshots to copy from another cluster, oldest first.  Report any that may be left out."""
+        done = self._scrub.done
+        theirs = Catalog(source, self._survey.seal)
+        found = []
+        with suppress(LocalError):  # No server answers, which is reported below.
+            found = await theirs.snapshots()
+        # Up to t servers have missed a snapshot, and b may deny it.  More than b others must list it.
+        if source.quorums.n - len(source.excluded) <= source.quorums.t + 2 * source.quorums.b:
+            done.uncopied.append(_TOO_FEW % quoted(source.blocks.cluster.directory))
+        names = {one.listing.name for one in own}
+        done.damaged_snapshots += [listing.id for listing in theirs.headless if listing.name not in names]
+        copies = []
+        for listing, head in (one for one in found if one.listing.name not in names):
+            left_ns = listing.until_ns - theirs.now_ns
+            try:
+                require_within_keep_max(self._holders.blocks.cluster, (left_ns - SKEW_NS) // 10**9)
+                copies.append(Snapshot(listing._replace(until_ns=self._catalog.now_ns + left_ns, takers=()), head))
+            except LocalError as error:
+                done.uncopied.append(f"snapshot {listing} was not copied: {error}")
+        return copies
 
     async def visit(self, snapshots: Sequence[Snapshot]) -> None:
         """Scrub the given snapshots, latest expiry first, so that a shared block gets the longest pin.
@@ -246,8 +277,11 @@ class _SnapshotScrubber:
     def _add(self, blocks: Iterable[Block]) -> None:
         self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?)", [one for one in blocks if one[1] != HOLE])
 
-    async def _enter(self, snapshots: Sequence[Snapshot]) -> None:
-        """Add the snapshots to the catalogs that lack them: this client's own first, then the oldest."""
+    async def _enter(self, snapshots: Sequence[Snapshot], foreign: Sequence[Snapshot]) -> None:
+        """Add the snapshots to the catalogs that lack them: this client's own first, then the oldest.
+
+        ``foreign`` are those among them that come from the source cluster.
+        """
         client = self._survey.core.index
         listed = {listing.name for listing in await self._catalog.listings()}  # The scrub may have taken hours.
         own = {server: sum(row.client == client for row in rows) for server, rows in self._catalog.rows.items()}
@@ -257,7 +291,7 @@ class _SnapshotScrubber:
         for server, rows in self._catalog.rows.items():
             dates |= {(server, row.head): row.until_ns for row in sorted(rows, key=lambda row: row.until_ns)}
         for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
-            if snapshot.listing.name not in listed:
+            if snapshot.listing.name not in listed and snapshot not in foreign:
                 continue
             name = snapshot.listing.name
             until_ns = self._expiry_of(snapshot)

@@ -96,6 +96,8 @@ class ScrubResult:
     snapshots: int = 0
     damaged_snapshots: list[str] = field(default_factory=list)
     """Snapshots that lack blocks.  Other snapshots that share the same blocks are not listed."""
+    uncopied: list[str] = field(default_factory=list)
+    """Why snapshots of the source cluster were not copied, each with the remedy."""
     lost_snapshot_blocks: int = 0
     """Number of lost snapshot blocks, including those that a snapshot records as lost before it was taken."""
     unpinned: int = 0
@@ -111,7 +113,7 @@ class ScrubResult:
 
     def undone(self) -> str:
         """Return a description of the problems that need the operator's attention, or an empty string."""
-        problems = []
+        problems = list(self.uncopied)
         if self.lost:
             _, path = self.lost[0]
             problems.append(f"{len(self.lost)} {FILES_UNREADABLE}, such as {path}")

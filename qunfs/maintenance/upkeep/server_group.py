@@ -285,3 +285,10 @@ class BlockServerGroup:
             if sealed is not None:
                 copies.servers.add(server)
                 copies.sealed = sealed
+
+
+class OldClusterGroup(BlockServerGroup):
+    """The block servers of a cluster whose snapshots are copied.  Any one will do, since it may have lost the rest."""
+
+    def require_enough(self) -> None:
+        self._require_any()

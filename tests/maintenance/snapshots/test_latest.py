@@ -4,6 +4,7 @@ import time
 from dataclasses import replace
 from functools import partial
 
+import msgspec
 import pytest
 
 from qunfs.net.blocks.messages import GET, BlockStatus
@@ -47,6 +48,17 @@ async def test_a_removed_clients_snapshot_must_be_chosen_explicitly(stores, is_c
     assert await select(stores, bad, warning="removed client") == bad
     assert await select(stores, "latest", time.time(), warning="removed client") == bad
     assert await take(stores) == await select(stores)
+
+
+async def test_a_snapshot_that_is_copied_late_is_not_the_latest(stores):
+    forger = stores.forger(UPKEEP)
+    own = await take(stores)
+    (snapshot,) = await stores.catalog().snapshots()
+    older = msgspec.structs.replace(snapshot.head, until_ns=snapshot.head.until_ns - 10**9)
+    forger.blocks.enter = partial(forger.blocks.enter, is_copy=True)
+    await forger.enter([older.pack()])
+    assert [one.id == own for one in await stores.catalog().snapshots()] == [True, False]
+    assert await select(stores) == own
 
 
 async def test_a_removed_client_casts_no_doubt_on_the_snapshot_of_another(stores):

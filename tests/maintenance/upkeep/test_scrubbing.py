@@ -86,5 +86,6 @@ def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(own_house: Upke
         assert "--key" in said_here("load", tmp_path / "dump", where)
         said_here("contents", "enable", where, "--key", own_house.cluster.client_directory("client-1") / "contents.key")
         new = UpkeepCluster(cluster.load(where))
-        assert new.json("contents scrub", "--quick", "--from", own_house.cluster.directory)["mended"] == 4
+        done = new.json("contents scrub", "--quick", "--from", own_house.cluster.directory)
+        assert (done["mended"], done["snapshots"]) == (4 + 2, 1)  # The dump's snapshot has a head and a table.
         assert (new.do(User.read, b"file"), new.do(User.read, b"zeros")) == (DATA, bytes(9))
