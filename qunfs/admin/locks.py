@@ -52,8 +52,7 @@ class LockAdmin:
     async def below(self, path: bytes) -> list[Row]:
         """Return the locks and waiters of a file, or of all files in a tree."""
         obj, path = await self._resolve(path)
-        if not is_directory(obj):
-            self._claimed[obj] = path
+        self._claimed[obj] = path  # A restore locks the root directory.
         directories = [(obj, path)] if is_directory(obj) else []
         while directories:
             async with trio.open_nursery() as nursery:
@@ -74,9 +73,9 @@ class LockAdmin:
     async def break_all(self, path: bytes) -> list[Row]:
         """Revoke all locks on a file, and return them."""
         obj, path = await self._resolve(path)
-        if is_directory(obj):
-            raise LocalError(f"{os.fsdecode(path) or '/'} is a directory: give --break the path of a locked file")
         holders = [(claim, answers) for claim, answers in await self._narrowed_claims(obj) if claim.held]
+        if is_directory(obj) and not holders:
+            raise LocalError(f"{os.fsdecode(path) or '/'} is a directory: give --break the path of a locked file")
         for claim, _ in holders:
             await self._claims.revoke(obj, claim, SUPERUSER)
         return [row for row in self._rows(obj, path, holders) if row["state"] != "waiting"]
@@ -138,7 +137,7 @@ class LockAdmin:
             held = [("held" if claim.is_exact and not span.is_rough else "claimed", span) for span in claim.held]
             for state, span in held + [("waiting", span) for span in (*claim.wanted, *claim.queued)]:
                 yield {
-                    "path": os.fsdecode(path),
+                    "path": os.fsdecode(path) or "/",
                     "inode": obj,
                     "state": state,
                     "kind": _KINDS.get(LockKind(span.kind), "both"),

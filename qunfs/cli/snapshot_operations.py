@@ -14,7 +14,7 @@ from qunfs.base.formatting import in_words
 from qunfs.cli import snapshot_reports as reports
 from qunfs.cli.confirmation import confirm
 from qunfs.cli.contents_reports import naming_once
-from qunfs.cli.output import print_message
+from qunfs.cli.output import as_typed, print_message
 from qunfs.cli.progress import finished, working
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
@@ -24,6 +24,7 @@ from qunfs.maintenance.snapshots import retention, schedule
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.exact_restore import ExactRestore
 from qunfs.maintenance.snapshots.pin_check import PinCheck
+from qunfs.maintenance.snapshots.restore_lock import restore_lock
 from qunfs.maintenance.snapshots.restore_result import RestorePlan, RestoreResult
 from qunfs.maintenance.snapshots.restoring import Restore
 from qunfs.maintenance.snapshots.siblings import changed_sibling
@@ -174,6 +175,10 @@ def restore(
     which :func:`_approve` may put to the user before anything changes.
     """
 
+    async def locked(core: QuClient, service: MetadataService) -> tuple[Snapshot, RestoreResult]:
+        async with restore_lock(core, lambda line: print_message(as_typed(line))) as fenced:
+            return await work(core, service.through(fenced))
+
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, RestoreResult]:
         async with surveying(core, client, show) as survey, failing_if_stalled(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
@@ -202,7 +207,7 @@ def restore(
                 return snapshot, await restoring.run(path, along, to, approve)
 
     with working(1) as show:
-        return finished(run_as(cluster, client, wait, show, work, View.START))
+        return finished(run_as(cluster, client, wait, show, work if how.dry_run else locked, View.START))
 
 
 async def _approve(how: RestoreOptions, snapshot: Snapshot, sibling: Path | None, plan: RestorePlan) -> bool:

@@ -18,6 +18,7 @@ from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import changes_of, parse_answer
 from qunfs.nfs.contents import new_root
+from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects import acl
 from qunfs.objects.contents import COMMIT
@@ -43,7 +44,7 @@ class Refused(NamedTuple):
     status: nfsstat3
 
 
-async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> dict[int, Refused]:
+async def run_sequences(core: QueryUpdate, protocol: int, sequences: Sequence[Sequence[Call]]) -> dict[int, Refused]:
     """Run each sequence of calls up to its first refusal, and return the refusals by the sequence's index.
 
     A sequence may span several chains.  If the replicas lack space, all that remain are refused with NOSPC.
@@ -56,7 +57,7 @@ async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> 
         now = WALL.now()
         for _, call in waiting:
             # An id is no longer fresh once a chain has named it, even if that stopped before creating the object.
-            if not chain.add(as_member(call, now, core.protocol), call.fresh - named):
+            if not chain.add(as_member(call, now, protocol), call.fresh - named):
                 break
         named |= chain.fresh
         try:
@@ -73,7 +74,7 @@ async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> 
     return refusals
 
 
-async def _send(core: QuClient, chain: Group) -> tuple[int, nfsstat3 | None]:
+async def _send(core: QueryUpdate, chain: Group) -> tuple[int, nfsstat3 | None]:
     """Return how many members of a chain took effect, and the status of the one that stopped it, if any."""
     if not chain.members:  # The next call fits into no update, so its value is from a forged snapshot.
         return 0, nfsstat3.NFS3ERR_INVAL

@@ -18,7 +18,8 @@ from qunfs.base.concurrency import gather
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.maintenance.snapshots.restoring import DRAFT, FILES_TOGETHER, Destination, Restore
+from qunfs.maintenance.snapshots.drafts import is_draft
+from qunfs.maintenance.snapshots.restoring import FILES_TOGETHER, Destination, Restore
 from qunfs.maintenance.snapshots.tree_diff import Change, ObjectError, Pair, Path, list_directory, pairs, path_text
 from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
@@ -102,7 +103,7 @@ class ExactRestore(Restore):
     def _moves_aside(self, path: Path) -> bool:
         """Return whether the live directory at a path is in use and will become part of a backup."""
         stays = path in self._staying or self._is_in_backup(path) or self._is_unchanged()
-        return not (stays or any(name.startswith(DRAFT) for name in path))
+        return not (stays or any(map(is_draft, path)))
 
     async def _restore(self, old: int, place: Destination) -> None:
         if not place.there or self._is_unchanged():
@@ -154,7 +155,7 @@ class ExactRestore(Restore):
         """
         draft = place.below(top, self._draft(old))
         built, _ = await self._draft_directory(old, draft)
-        remaining = {draft.name, *self._staying[path]}
+        remaining = set(self._staying[path])
         files: list[tuple[int, Destination]] = []
         for name, obj in self._old.entries(old):
             inside = place.below(built, name, self._live.child(built, name))
@@ -174,7 +175,7 @@ class ExactRestore(Restore):
                 files.clear()
         await self._restore_files(files)
         names = await list_directory(self._service, top)
-        if going := {name: obj for name, obj in names.items() if name not in remaining}:
+        if going := {name: obj for name, obj in names.items() if name not in remaining and not is_draft(name)}:
             kept = await self._name_to_keep(place.below(top, b""))
             now = self._live.item(top)
             owner = self._item(old).attributes.uid  # A different current owner may be an intruder.

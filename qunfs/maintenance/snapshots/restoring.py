@@ -1,9 +1,9 @@
 """Restore files from a snapshot by creating new objects with its attributes and root hashes.  No file data is copied.
 
 Each file and each missing directory is created under a temporary name, as a *draft*, and is renamed when it is
-complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.  The
-files of a directory share their updates (see :mod:`chains`).  Updates of one directory cannot overlap, so many
-directories are restored at once.
+complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.  It
+finishes those that it can use, and removes the rest (see :mod:`drafts`).  The files of a directory share their updates
+(see :mod:`chains`).  Updates of one directory cannot overlap, so many directories are restored at once.
 
 If the replicas refuse a step, only that name is skipped.  Full disks and an expired snapshot end the restore.
 
@@ -18,17 +18,18 @@ import stat
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
-from blake3 import blake3
 
 from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots import chains
+from qunfs.maintenance.snapshots.drafts import EXACT, draft_name, drafts_in, is_draft, remove_draft
 from qunfs.maintenance.snapshots.pin_check import PinCheck
 from qunfs.maintenance.snapshots.restore_result import RestorePlan, RestoreResult
 from qunfs.maintenance.snapshots.table import MalformedSnapshot
@@ -42,6 +43,7 @@ from qunfs.maintenance.snapshots.tree_diff import (
     changes,
     differences,
     follow,
+    list_directory,
     pairs,
     path_text,
 )
@@ -60,10 +62,9 @@ from qunfs.objects.state import NO_EXTENSION
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
 
-DRAFT: Final = b".qunfs-restore-"
-"""Prefix of the temporary names."""
 DIFFERS: Final = "it exists and differs, and is left as it is"
 _LOST_BLOCKS: Final = "the snapshot has lost some of its blocks, so it cannot be read in full"
+_LEFT_BEHIND: Final = "an interrupted restore has left this, with files that are not this snapshot's; move or remove it"
 FILES_TOGETHER: Final = 32
 """Number of a directory's files that are prepared at a time.  They fill four chains, since each holds eight."""
 _DIRECTORIES_AT_ONCE: Final = 32
@@ -138,6 +139,7 @@ class Restore:
         self._overwrite = overwrite or self._is_exact
         self._on_progress = on_progress
         self._survey = survey
+        self._run_sequences = partial(chains.run_sequences, service.core, survey.core.protocol)
         self._damaged: set[int] = set()
         """Ids of the snapshot's files that have lost blocks."""
         self._links: dict[int, int] = {}
@@ -170,6 +172,8 @@ class Restore:
         target = path if to is None else to
         self._is_in_place = to in (None, path)
         await self._old.read(along[-1])
+        for draft in drafts_in(self._old):  # The snapshot was taken during another restore.
+            self._old.rows("DELETE FROM entry WHERE dir = ? AND name = ?", *draft)
         found = await follow(self._live.core, target)
         # ``found`` begins with the root, so it is longer than ``target`` only if the whole target exists.
         there = found[-1] if len(found) > len(target) else None
@@ -191,7 +195,25 @@ class Restore:
                 if len(found) == depth < len(target):
                     found.append(await self._make_parent(along[depth], place))
             await self._restore(along[-1], place._replace(there=there))
+            await self._remove_drafts(along, found[: len(target)])
         return self.done
+
+    async def _remove_drafts(self, along: list[int], above: list[int]) -> None:
+        """Remove or report the drafts of earlier runs, in the target and in the live directories ``above`` it."""
+        service = self._service
+        found = drafts_in(self._live)
+        for where in above:
+            found += [(where, name) for name in await list_directory(service, where) if is_draft(name)]
+        if not found:
+            return
+        objects = [*along, *(old for (old,) in self._old.each("SELECT id FROM object"))]
+        origins = {draft_name(self._head, old): old for old in objects}
+        for where, name in found:
+            with SubtreeCopy(self._live.core, self._survey.holders.quorums.n, self._on_progress) as live:
+                await remove_draft(service, self._old, live, origins, where, name)
+        left = [(where, name) for where, name in found if (await service.find(SUPERUSER, where, name)).object]
+        for path, (_, name) in zip(await self._survey.paths([where for where, _ in left]), left, strict=True):
+            self.done.reasons[f"{path.rstrip('/')}/{name.decode()}"] = _LEFT_BEHIND
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
         """Record in ``done.plan`` what the restore will do about each change."""
@@ -204,7 +226,7 @@ class Restore:
             old_id, live_id = change.pair
             is_shared_target = live_id and live_id == self._shared_target
             if not old_id or self._obstacle(old_id, self._item(old_id), self._live.item(live_id)) or is_shared_target:
-                if not any(name.startswith(DRAFT) for name in change.path[len(target) :]):
+                if not any(map(is_draft, change.path[len(target) :])):
                     plan.add("leave", change)
             else:
                 plan.add("replace" if live_id else "restore", change)
@@ -428,7 +450,7 @@ class Restore:
         async with self._reading:
             await self._live.read(found.object)
         for change in changes(self._old, self._live, (), (old, found.object), self._links):
-            if self._is_exact and change.kind == "added" and not any(name.startswith(DRAFT) for name in change.path):
+            if self._is_exact and change.kind == "added" and not any(map(is_draft, change.path)):
                 raise ObjectError(
                     f"cannot reuse the staging directory {self._text(place._replace(name=draft))}: "
                     "it has files that are not in the snapshot; move it away"
@@ -451,7 +473,7 @@ class Restore:
             # Remove changed values too, or old and new ones together could exceed the size limit.
             calls = [chains.remove_xattr(obj, name) for name, _ in set(was.xattrs if was else ()) - set(item.xattrs)]
             calls += chains.fill(obj, live.extension if live else NO_EXTENSION, item, 0)
-            refused = (await chains.run_sequences(self._survey.core, [calls + renaming])).get(0)
+            refused = (await self._run_sequences([calls + renaming])).get(0)
             if refused and refused.call.method != chains.RENAME:
                 with self._reporting(place):
                     self._check(refused.status, place)
@@ -474,8 +496,6 @@ class Restore:
         """Restore names of non-directories in one directory.  For ``is_fresh``, see :class:`_OpenDirectory`."""
         drafts: list[_Draft] = []
         for old, place in files:
-            if not is_fresh and self._live.child(place.where, self._draft(old)):
-                await self._remove_draft(old, place)
             item = self._item(old)
             there = self._live.item(place.there) if place.there else None
             if not await self._is_due(old, item, place, there):
@@ -515,7 +535,7 @@ class Restore:
                 calls.append(chains.remove_xattr(obj, acl.ACCESS_NAME))
             objects.append(obj)
             sequences.append(calls + chains.fill(obj, NO_EXTENSION, item, stored) + self._renaming(old, obj, place))
-        refusals = await chains.run_sequences(self._survey.core, sequences)
+        refusals = await self._run_sequences(sequences)
         for index, draft in enumerate(drafts):
             old, item, place = draft
             refused = refusals.get(index)
@@ -569,10 +589,10 @@ class Restore:
             return False
         obj = self._links[old]
         calls = [chains.link(obj, place.where, self._draft(old)), *self._renaming(old, obj, place)]
-        refused = (await chains.run_sequences(self._survey.core, [calls])).get(0)
+        refused = (await self._run_sequences([calls])).get(0)
         if refused and refused.status is nfsstat3.NFS3ERR_EXIST and refused.call.method != chains.RENAME:
             await self._remove_draft(old, place)
-            refused = (await chains.run_sequences(self._survey.core, [calls])).get(0)
+            refused = (await self._run_sequences([calls])).get(0)
         if refused and refused.call.method != chains.RENAME:
             return False
         await self._finish_file(old, place, is_renamed=not refused and self._is_plain_rename(place))
@@ -610,9 +630,8 @@ class Restore:
             self.done.replaced += 1
 
     def _draft(self, old: int) -> bytes:
-        """Return an object's temporary name, which is the same in every run but unpredictable for users."""
-        name = DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode()
-        return name + b"-exact" if self._is_exact else name
+        name = draft_name(self._head, old)
+        return name + EXACT if self._is_exact else name
 
     def _item(self, old: int) -> ObjectMetadata:
         if (item := self._old.item(old)) is None:

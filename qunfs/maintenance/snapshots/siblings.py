@@ -3,8 +3,8 @@
 import secrets
 from typing import Final
 
+from qunfs.maintenance.snapshots.drafts import DRAFT
 from qunfs.maintenance.snapshots.exact_restore import KEPT
-from qunfs.maintenance.snapshots.restoring import DRAFT
 from qunfs.maintenance.snapshots.tree_diff import Path, SubtreeCopy, differences, follow, list_directory
 from qunfs.nfs.query_update import QueryUpdate
 from qunfs.nfs.service import MetadataService

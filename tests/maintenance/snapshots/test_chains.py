@@ -12,10 +12,12 @@ import trio
 from qunfs.client.driver import base
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots.drafts import DRAFT
 from qunfs.maintenance.snapshots.pin_check import PinCheck
-from qunfs.maintenance.snapshots.restoring import DRAFT, Restore
+from qunfs.maintenance.snapshots.restoring import Restore
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.objects.locks import LOCK
 from tests.maintenance.snapshots.trees import below, restore
 from tests.support.snapshot_cluster import SnapshotCluster, remove_all
 from tests.support.upkeep_cluster import User
@@ -46,6 +48,8 @@ async def plant(user: User, directories: int, files: int, xattrs: int = 0) -> No
 def test_files_share_updates_and_directories_do_not_wait_for_each_other(small: SnapshotCluster, monkeypatch) -> None:
     async def counted(self, *calls, real):
         nonlocal sent, running, most
+        if any(call.method.startswith(LOCK) for call in calls):  # The lock's polls depend on the time taken.
+            return await real(self, *calls)
         sent += 1
         running += 1
         most = max(most, running)
@@ -77,6 +81,8 @@ def test_only_complete_files_have_names_after_a_kill_at_any_update(
     async def until_killed(self, call, real=QuClient.update):
         nonlocal left
         answer = await real(self, call)
+        if call.method.startswith(LOCK):  # Otherwise each rerun would have to wait for the lock to expire.
+            return answer
         left -= 1
         if left < 0:
             raise OSError(5, "killed")

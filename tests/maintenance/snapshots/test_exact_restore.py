@@ -13,6 +13,7 @@ from qunfs.nfs.calls import changes_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.objects.locks import LOCK
 from tests.maintenance.snapshots.trees import add_link, below, ransom, restore, without_kept
 from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all
 from tests.support.upkeep_cluster import User
@@ -232,7 +233,8 @@ def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
     def killable(real):
         async def until_killed(*arguments):
             nonlocal left
-            if (left := left - 1) < 0:
+            # The lock is returned, or each rerun would have to wait for it to expire.
+            if not getattr(arguments[-1], "method", "").startswith(LOCK) and (left := left - 1) < 0:
                 raise OSError(5, "killed")
             return await real(*arguments)
 

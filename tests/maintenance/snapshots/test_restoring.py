@@ -17,6 +17,7 @@ from qunfs.maintenance.upkeep.garbage_collection import collect
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.objects.locks import LOCK
 from qunfs.protocol.client import update_batching
 from tests.maintenance.snapshots.trees import changes, ransom
 from tests.support.programs import said
@@ -86,7 +87,8 @@ def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
 
     async def until_killed(self, call):
         nonlocal left
-        if (left := left - 1) < 0:
+        # The lock is returned, or each rerun would have to wait for it to expire.
+        if not call.method.startswith(LOCK) and (left := left - 1) < 0:
             raise OSError(5, "killed")
         return await update(self, call)
 

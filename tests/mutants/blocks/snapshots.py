@@ -141,10 +141,10 @@ def latest_is_never_in_doubt() -> None:
 def refused_files_are_renamed() -> None:
     """A file gets its name without its contents."""
 
-    async def one_by_one(real, core, sequences):
+    async def one_by_one(real, core, protocol, sequences):
         refusals = {}
         for index, calls in enumerate(sequences):
-            for refused in (await real(core, [[call] for call in calls])).values():
+            for refused in (await real(core, protocol, [[call] for call in calls])).values():
                 refusals.setdefault(index, refused)
         return refusals
 
