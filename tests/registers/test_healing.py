@@ -3,26 +3,15 @@
 import shlex
 
 import pytest
-import trio
 
 from qunfs import cluster
-from qunfs.client.driver.registers import open_registers
 from qunfs.host import processes
 from tests.support.clusters import running, up
 from tests.support.commands import ASYNC, run_here, told
+from tests.support.one_register import read
 from tests.support.programs import eventually, qunfs
 
 pytestmark = pytest.mark.full
-
-
-def read(made, new=None):
-    async def run():
-        async with open_registers(made) as registers:
-            if new is not None:
-                await registers.write("x", new)
-            return await registers.read("x")
-
-    return trio.run(run)
 
 
 def damage(made, server):

@@ -89,6 +89,14 @@ async def remove(m, obj, how="unlink"):
         await m.io.release(handle)
 
 
+async def test_statfs_promises_a_confined_client_no_more_files_than_the_folder_has_inodes(m):
+    async def file_allowance():
+        return 9000, 8000
+
+    m.service.file_allowance = file_allowance
+    assert (await m.io.statvfs()).f_favail == m.store.statvfs().f_favail
+
+
 @pytest.mark.parametrize("how", ["unlink", "forget", "rename", "last close", "detach"])
 async def test_the_thread_frees_and_statfs_waits_for_it(m, how):
     obj = await big(m)

@@ -6,8 +6,8 @@ from qunfs import cluster
 from qunfs.admin.salvaged_registers import rows_on
 from qunfs.host import processes
 from tests.compat.rolling.releases import THIS
-from tests.registers.test_healing import read
 from tests.support.commands import ASYNC
+from tests.support.one_register import read
 
 pytestmark = pytest.mark.long
 
