@@ -22,7 +22,15 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
+from qunfs.protocol.model.errors import (
+    KeysRefused,
+    LocalError,
+    OperationRefused,
+    OutcomeUnknown,
+    UnknownMethod,
+    Unrepairable,
+    WrongType,
+)
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import Code, Credentials, Operation
@@ -161,15 +169,14 @@ class Client:
     async def _commit(self, method: UserDefinedMethod[..., Any], commit: Call) -> CallOutcome:
         try:
             return CallOutcome(*unpacked(await self._core.update(commit)))
+        except KeysRefused:
+            raise
         except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their random id.
-            with suppress(OperationRefused):
+            with suppress(OperationRefused, Unrepairable):
                 return await self._commit(method, commit)
             raise unknown from None
-        except OperationRefused as error:
-            # The dry run passed, but an update needs more replicas to know the method.
-            if str(error).endswith(method.commit):
-                raise _unknown(method) from error
-            raise
+        except UnknownMethod as error:  # The dry run passed, but an update needs more replicas to know the method.
+            raise _unknown(method) from error
 
     async def watch(self) -> None:
         """Cancel slow calls on which the replicas disagree.  Each call is checked at doubling intervals."""
@@ -211,8 +218,8 @@ class Client:
         return False
 
 
-def _unknown(method: UserDefinedMethod[..., Any]) -> OperationRefused:
-    return OperationRefused(
+def _unknown(method: UserDefinedMethod[..., Any]) -> UnknownMethod:
+    return UnknownMethod(
         f"replicas do not have the version of {method} that is in {method.of.file}: "
         "stop the cluster, and give the type to start_cluster on each machine"
     )

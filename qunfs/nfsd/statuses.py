@@ -11,6 +11,7 @@ from qunfs.protocol.model.errors import (
     OperationGivenUp,
     OperationRefused,
     OutcomeUnknown,
+    UnknownMethod,
     WrongClock,
 )
 
@@ -46,6 +47,6 @@ def status_of(error: Exception) -> nfsstat3:
         return nfsstat3.NFS3ERR_JUKEBOX
     if isinstance(error, NoSpace):
         return nfsstat3.NFS3ERR_NOSPC
-    if isinstance(error, OperationRefused):
+    if isinstance(error, OperationRefused) and not isinstance(error, UnknownMethod):
         return nfsstat3.NFS3ERR_ACCES
     return nfsstat3.NFS3ERR_IO

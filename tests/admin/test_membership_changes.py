@@ -21,6 +21,7 @@ from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, config_updates, create, load
 from qunfs.host import mounts, processes, reloading
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.errors import KeysRefused
 from tests.support.bundles import bundle_of, unpacked
 from tests.support.clusters import running, status
 from tests.support.killing import kill_replica
@@ -168,7 +169,9 @@ def test_the_mount_of_a_removed_client_is_said_to_wait_and_can_be_ended(six: Clu
     done("mount", six.directory, mountpoint, "--client", "client-4")
     assert qunfs("client", "remove", six.directory, "client-4").returncode == 1
     removed = qunfs("client", "remove", six.directory, "client-4", "--yes")
-    assert f"{mountpoint} is still mounted as client-4 and waits for ever; end it: qunfs umount -z" in removed.stderr
+    assert (
+        f"{mountpoint} is still mounted as client-4 and can no longer work; end it: qunfs umount -z" in removed.stderr
+    )
     try:
         eventually(lambda: "would wait: it does not reach 6 replicas" in done("status", six.directory, "--verbose"))
         assert status(six)["older"] == []
@@ -292,6 +295,13 @@ def test_status_says_why_replicas_do_not_answer_a_client_that_was_removed(six: C
     told = done("status", other, "--client", "client-3", "--verbose")
     assert told.count("its cluster.toml does not name the keys of this machine") == six.n
     assert "start what does not run" not in told
+
+    async def increment() -> None:
+        async with open_client(load(other), "client-3", REGISTRY) as core:
+            with trio.fail_after(60), pytest.raises(KeysRefused):
+                await core.update(increment_of(1 << 20))
+
+    trio.run(increment)
 
 
 def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_missed_it(tmp_path: Path) -> None:

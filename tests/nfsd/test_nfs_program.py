@@ -4,7 +4,14 @@ import pytest
 
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused, WrongClock
+from qunfs.protocol.model.errors import (
+    KeysRefused,
+    OperationGivenUp,
+    OperationRefused,
+    UnknownMethod,
+    Unrepairable,
+    WrongClock,
+)
 from tests.nfsd.in_process import NAMING, WITH_HANDLES, arguments_for, furnish, nfs, site, together, top
 from tests.support import rfc1813 as rfc
 from tests.support.metadata import ROOT_USER, house_on
@@ -32,7 +39,15 @@ async def test_success_and_handles_of_no_use(nfs, top, name):
 
 @pytest.mark.quick
 @pytest.mark.parametrize(
-    ("error", "status"), [(OperationRefused(), "ACCES"), (WrongClock(900), "JUKEBOX"), (OperationGivenUp(), "JUKEBOX")]
+    ("error", "status"),
+    [
+        (OperationRefused(), "ACCES"),
+        (WrongClock(900), "JUKEBOX"),
+        (OperationGivenUp(), "JUKEBOX"),
+        (KeysRefused(), "IO"),
+        (UnknownMethod(), "IO"),
+        (Unrepairable(1), "IO"),
+    ],
 )
 async def test_errors_of_the_cluster(nfs, top, error, status):
     async def fail(*_calls):

@@ -17,6 +17,7 @@ since one bad update would block all later ones.  So each outcome has its own tr
     outcome                                 treatment
     all updates ran                         They leave the queue.
     full disks, or a wrong clock            An operator can fix this, so the updates stay and the queue is blocked.
+    servers lack the method, or lost data   The same, since the right release or disks may return.
     a copy of the journal has gone further  Another mount has sent the updates, so they are skipped.
     one update was refused                  Those before it leave the queue, and those after it stay.  It is rewritten
                                             if something of it can be saved (see ``conflicts``), and is otherwise lost.
@@ -55,6 +56,8 @@ from qunfs.protocol.model.errors import (
     OutcomeUnknown,
     QunfsError,
     Superseded,
+    UnknownMethod,
+    Unrepairable,
     WrongClock,
     cause_of,
 )
@@ -172,6 +175,9 @@ class Sender:
             # Otherwise the error is OutcomeUnknown: this attempt was refused, but an earlier one may have run.
             has_not_run = cause is error
             self._handle_wrong_clock(call, cause, has_not_run, wall_ns)
+            self._block(cause, now)
+            return False
+        if isinstance(cause, UnknownMethod | Unrepairable):
             self._block(cause, now)
             return False
         self.obstacle = None

@@ -21,7 +21,7 @@ for each costs more than handling the reply.  Waiting alone is safe because of t
    Outside the pump, ``_wake_pump`` must follow, because the pump chose how long to sleep before that change.
 
 An operation has no timeout here.  It waits until enough servers are back, and a long wait is logged.  Callers that must
-give up use ``timeouts``.
+give up use ``timeouts``.  Only if the servers refuse this client's keys do waiting tasks get an error, KeysRefused.
 
 Another background task reloads cluster.toml.  New keys for a server cause a reconnect.  After a resize, which replaces
 the whole set of servers, the driver either moves to the new set or raises Moved.
@@ -46,16 +46,16 @@ from qunfs.client.driver.resize_probe import ResizeProbe
 from qunfs.client.driver.run_queue import run_queue, runs_concurrently
 from qunfs.client.driver.timeouts import LinkMonitor, move_on_if_stalled
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.cluster import Cluster
+from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.model import Client as Principal
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
-from qunfs.net.causes import MALFORMED
+from qunfs.net.causes import KEYS_REFUSED, MALFORMED
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, OperationGivenUp
+from qunfs.protocol.model.errors import KeysRefused, LocalError, MalformedMessage, Moved, OperationGivenUp
 from qunfs.protocol.model.quorum import mask_of
 
 log = logging.getLogger("qunfs.client")
@@ -82,13 +82,15 @@ _ALONE_TASKS: Final = 1
 class _Waiter:
     """A task that is waiting for an operation to complete."""
 
-    __slots__ = ("completion", "event", "task")
+    __slots__ = ("completion", "error", "event", "task")
 
     def __init__(self) -> None:
         self.event: trio.Event | None = None
         self.task: trio.lowlevel.Task | None = None
         """The waiting task.  Like ``event``, it is set only if the task sleeps in trio instead of polling."""
         self.completion: Completion | None = None
+        self.error: OperationGivenUp | None = None
+        """Why the task was woken without a completion, unless it has given up or the client is closed."""
 
 
 class ClientNetworkDriver[M: ClientStateMachine](ABC):
@@ -122,6 +124,8 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         """Map from server to the time at which it was connected."""
         self._rekeyed: set[int] = set()
         """Servers whose keys have changed and that have not been connected since."""
+        self._unaware: set[int] = set()
+        """Servers that have not been connected since this client got new keys.  They may get cluster.toml later."""
         self._waiters: dict[int, _Waiter] = {}
         """Map from ticket to the task that waits for that operation."""
         self._links = LinkMonitor()
@@ -303,6 +307,8 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         self._reactor.renew(new.client_tls(principal.name), new.peers)
         if self._reconnects_for_resize and new.resize is not None and self._cluster.resize is None:
             self._reconnect_all()
+        if principal.certificate_der != self._principal.certificate_der:
+            self._unaware = set(self._servers)
         self._cluster = new
         self._principal = principal
         for server in renewed:
@@ -364,6 +370,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         self._connections[server] = connection
         self._polls[connection] = self._poll_of(connection.fileno())
         self._reached[server] = time.monotonic()
+        self._unaware.discard(server)
         servers_here = sum(other.shares_processors for other in self._connections.values())
         self._has_processor = servers_here < len(os.sched_getaffinity(0))
         if self._down.pop(server, None) is not None:
@@ -455,7 +462,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
                 self._wake_pump()
         completion = waiter.completion
         if completion is None:
-            raise OperationGivenUp
+            raise waiter.error or OperationGivenUp()
         if completion.error is not None:
             raise completion.error
         # A timeout bounds each request and not their sum, so a success restarts it.
@@ -619,11 +626,34 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
             await trio.sleep(LOOK_S if self._cluster.resize is None else _RESIZE_POLL_S)
             if watcher.is_due(self._cluster):
                 await trio.to_thread.run_sync(watcher.reload, self._cluster)
+            self._fail_if_refused()  # After the reload, since the file may have had new keys for this client.
             if self._may_be_sealed_out():
                 # The next iteration retries, and the log already reports what operations are waiting for.
                 with suppress(LocalError, OSError):
                     await self._look_for_new_servers()
         raise Moved
+
+    def _fail_if_refused(self) -> None:
+        """Make all waiting tasks raise KeysRefused if the servers that refuse this client's keys leave no quorum.
+
+        The client keeps connecting, so it works again if they admit it later.
+        """
+        refusing = {server for server, why in self._down.items() if any(alert in why for alert in KEYS_REFUSED)}
+        if not self._cluster.quorums.blocks_quorums(mask_of(list(refusing - self._unaware))):
+            return
+        why = (
+            f"the servers refuse the keys of client {self._principal.name}: if it was removed, use another client; "
+            f"if it is new or has new keys, bring this machine its bundle, and the servers the newest {FILE_NAME}"
+        )
+        for driver in {self, *self._pumps}:
+            driver.fail_waiting(why)
+
+    def fail_waiting(self, why: str) -> None:
+        """Make the tasks that are waiting for servers raise KeysRefused."""
+        for waiter in self._waiters.values():
+            if waiter.event is not None:
+                waiter.error = KeysRefused(why)
+                waiter.event.set()
 
     def _may_be_sealed_out(self) -> bool:
         """Return whether a cluster resize may have closed (sealed) the old servers to this client.

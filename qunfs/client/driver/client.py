@@ -32,9 +32,9 @@ from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.server_incarnations import find_last_empty
 from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.client.update_round import credible
+from qunfs.protocol.client.update_round import credible, lacking_method
 from qunfs.protocol.model.call import Answer, Call
-from qunfs.protocol.model.errors import LocalError, Moved, NoSpace, QunfsError
+from qunfs.protocol.model.errors import KeysRefused, LocalError, Moved, NoSpace, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import MaintenanceTask, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.methods import Registry
@@ -357,7 +357,7 @@ class QuClient(ClientNetworkDriver[Client], QueryUpdate):
         The timeout is longer while the other servers, or the links to them, are slow too.
         """
         asked = time.monotonic()
-        with move_on_if_stalled(timeout_s, server), suppress(Moved):
+        with move_on_if_stalled(timeout_s, server), suppress(Moved, KeysRefused):
             reply: Reply = await self._finish(self._client.submit_question(server, question, asked))
             self._links.replied(server, max(asked, self._reached.get(server, asked)), time.monotonic())
             return reply
@@ -467,11 +467,16 @@ class QuClient(ClientNetworkDriver[Client], QueryUpdate):
             why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
         if why:
             return why
+        unanswered = f"; no answer from {named('server', silent)}" if silent else ""
+        if lacking := self._client.without_method():
+            return lacking_method(lacking) + unanswered
         if servers := self._client.wrong_clocks:
             return f"the time on {named('server', servers)} is far from that of the others: set it"
         if self.is_waiting_for_holder():
             return "another mount is slow to send its queued changes; this takes a minute at most"
-        return "enough servers answer; other clients are contending, or repairs are in progress"
+        if self._client.is_overtaken():
+            return "enough servers answer; other clients keep changing the same objects"
+        return "enough servers answer, but no quorum of them has accepted the request yet" + unanswered
 
     def _moved(self, now: float) -> None:
         self._greeted = [self._cluster.protocol] * self._cluster.n

@@ -31,6 +31,8 @@ class RunningOperation:
         "waits_for_buffers",
         "waits_for_queue",
         "wake_at",
+        "was_overtaken",
+        "without_method",
     )
 
     def __init__(self, ticket: int, run: Running, began: float) -> None:
@@ -41,6 +43,10 @@ class RunningOperation:
         """The round trip for which the operation is waiting, if any."""
         self.last_phase: Phase | None = None
         """Like ``phase``, but kept during the pause before a retry."""
+        self.was_overtaken = False
+        """True if the replies to the last update or repair request showed a newer record of another client."""
+        self.without_method = 0
+        """Bitmap of the servers that refused the last attempt at an update because they lack its method."""
         self.wake_at: float | None = None
         """The end of the operation's pause, if it is in one."""
         self.queued: tuple[int, ...] = ()

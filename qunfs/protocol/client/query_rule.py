@@ -140,7 +140,7 @@ def unanimous_answer(quorums: QuorumSystem, joint: Sequence[CurrentReply], serve
 def agreement(quorums: QuorumSystem, replies: Mapping[int, CurrentReply]) -> Agreed | None:
     """Return the answer that more servers gave than can lie, or None.
 
-    BAD_ARGUMENT needs more servers than can be faulty, because some may have outdated access rights.
+    BAD_ARGUMENT needs so many that no quorum is left, because some may have outdated access rights or lack the method.
     """
     votes: dict[tuple[Code, bytes], int] = {}
     for server, reply in replies.items():
@@ -149,7 +149,7 @@ def agreement(quorums: QuorumSystem, replies: Mapping[int, CurrentReply]) -> Agr
         mask = votes.get((reply.code, reply.answer), 0) | 1 << server
         votes[reply.code, reply.answer] = mask
         if reply.code is Code.BAD_ARGUMENT:
-            is_agreed = quorums.exceeds_faulty(mask)
+            is_agreed = quorums.blocks_quorums(mask)
         else:
             is_agreed = quorums.exceeds_malevolent(mask)
         if is_agreed:

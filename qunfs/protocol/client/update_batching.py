@@ -24,7 +24,7 @@ import msgpack
 from qunfs.protocol.client.context import ClientContext, Running, ids_and_types
 from qunfs.protocol.client.update import refusal_of, update
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import NoSpace, OperationRefused, OutcomeUnknown, QunfsError
+from qunfs.protocol.model.errors import NoSpace, OperationRefused, OutcomeUnknown, QunfsError, Unrepairable
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Code, Operation, time_within
 from qunfs.protocol.model.packing import pack
@@ -128,7 +128,7 @@ def update_together(context: ClientContext, group: Group) -> Running:
         try:
             answer = yield from update(context, alone.call(GROUP), queued=True)
             results += _results(answer)
-        except (OperationRefused, OutcomeUnknown) as failure:
+        except (OperationRefused, OutcomeUnknown, Unrepairable) as failure:
             results.append(failure)
     return results
 

@@ -94,6 +94,10 @@ class WrongType(OperationRefused):
     """An object's type differs from the type that the operation expects."""
 
 
+class UnknownMethod(OperationRefused):
+    """So many replicas lack an operation's method, or this version of it, that no quorum can run it."""
+
+
 class Removed(OperationRefused):
     """An update would change an object that has been removed."""
 
@@ -128,6 +132,16 @@ def ahead_or_behind(seconds: float) -> str:
     return f"{abs(seconds):.0f} s {'ahead of' if seconds > 0 else 'behind'}"
 
 
+class Unrepairable(QunfsError):
+    """No repair of an object can succeed, because more servers have lost updates than may be faulty."""
+
+    def __init__(self, obj: int) -> None:
+        super().__init__(
+            f"object {obj:016x} cannot be repaired, because too many servers have lost updates: "
+            "bring back their newest disks, or stop all servers and run qunfs dump --salvage"
+        )
+
+
 class OperationGivenUp(QunfsError):
     """The caller stopped waiting for an operation, which may or may not take effect."""
 
@@ -135,8 +149,12 @@ class OperationGivenUp(QunfsError):
 class OutcomeUnknown(OperationGivenUp):
     """The client cannot determine whether an update has taken effect.  It takes effect at most once."""
 
-    refusal: OperationRefused | None = None
+    refusal: QunfsError | None = None
     """The replicas' refusal of the last attempt, if any.  Compiled code does not keep ``__cause__``."""
+
+
+class KeysRefused(OutcomeUnknown):
+    """So many servers refuse this client's keys that no quorum is left.  An update may have reached them before."""
 
 
 def cause_of(error: QunfsError | None) -> QunfsError | None:

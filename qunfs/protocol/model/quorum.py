@@ -116,6 +116,10 @@ class QuorumSystem(metaclass=ABCMeta):
     def lacking(self, mask: int) -> int:
         """Return the minimum number of servers that must be added to the set to get a quorum."""
 
+    def blocks_quorums(self, mask: int) -> bool:
+        """Return whether the other servers contain no quorum.  Such a set has more servers than can be faulty."""
+        return not self.contains_quorum(((1 << self.n) - 1) & ~mask)
+
     def helping(self, mask: int) -> list[int]:
         """Return the servers that would each bring the set one server closer to a quorum."""
         lacking = self.lacking(mask)

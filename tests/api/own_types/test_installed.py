@@ -181,7 +181,7 @@ async def test_a_method_on_which_replicas_agree_by_chance_leaves_them_alike(clus
 async def test_replicas_that_do_not_know_an_update_say_so_with_the_remedy(cluster, monkeypatch):
     monkeypatch.setattr(type(put), "commit", "shelf/gone!")
     async with qunfs.connect(cluster) as client:
-        with pytest.raises(qunfs.OperationRefused, match=r"do not have the version of shelf\.put .*start_cluster"):
+        with pytest.raises(qunfs.UnknownMethod, match=r"do not have the version of shelf\.put .*start_cluster"):
             await client.call(put, "unknown", "a")
 
 
@@ -217,7 +217,7 @@ def test_a_directory_in_place_of_a_cluster_and_asyncio_in_place_of_trio_are_told
 async def test_an_edited_type_is_neither_served_by_the_old_code_nor_given_to_replicas_that_run(cluster, tmp_path):
     edited = defined(tmp_path, SOURCE + "# edited\n")
     async with qunfs.connect(cluster) as client:
-        with pytest.raises(qunfs.OperationRefused, match=r"do not have the version of shelf\.put .*start_cluster"):
+        with pytest.raises(qunfs.UnknownMethod, match=r"do not have the version of shelf\.put .*start_cluster"):
             await client.call(edited["put"], "x", "a")
     with pytest.raises(qunfs.QunfsError, match="stop the cluster first"):
         qunfs.start_cluster(cluster, types=[edited["shelf"]])

@@ -1,6 +1,7 @@
 """The rules of docs/internals/leases.md, "Write-back"."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,9 +10,18 @@ from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.acl import ACCESS_NAME
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.repair_plan import Planner
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.disk_space import SpaceLevel
-from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, WrongClock
+from qunfs.protocol.model.errors import (
+    LocalError,
+    NoSpace,
+    OutcomeUnknown,
+    UnknownMethod,
+    Unrepairable,
+    WrongClock,
+    cause_of,
+)
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.packing import pack
 from tests.support.acls import encode
@@ -355,6 +365,18 @@ def test_a_stopped_chain_is_tried_again(
     assert isinstance(holder.flush().error, error)
     stage.set_space(SpaceLevel.ENOUGH)
     holder.skew_s = 0
+    stage.wait(1.1)
+    assert stage.other.do(lookup(DIR, b"new")).ok
+
+
+@pytest.mark.parametrize("error", [UnknownMethod(), Unrepairable(DIR)])
+def test_a_chain_is_kept_until_the_servers_can_run_it(
+    stage: DelegationHarness, holder: Actor, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    holder.do(create(DIR, b"new"))
+    with monkeypatch.context() as patch:
+        patch.setattr(Planner, "method", Mock(side_effect=error))
+        assert cause_of(holder.flush().error) is error
     stage.wait(1.1)
     assert stage.other.do(lookup(DIR, b"new")).ok
 

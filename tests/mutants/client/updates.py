@@ -77,7 +77,7 @@ def reissues_get_a_new_sequence() -> None:
 )
 def one_refusal_is_enough() -> None:
     """One server's refusal fails an operation."""
-    always("exceeds_faulty", inside=update._raise_refusals)
+    always("blocks_quorums", inside=update._raise_refusals)
 
 
 @mutant(
