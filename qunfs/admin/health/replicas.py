@@ -73,9 +73,7 @@ _SIGNS: Final = {
     REFUSED: [_CONNECTION_REFUSED],
     TIMED_OUT: [causes.NO_ANSWER, "timed out"],
     "wrong certificate": [UNKNOWN_CERTIFICATE, causes.OTHER_PEER, causes.STRANGER],
-    "another cluster.toml": [
-        f"alert {name}" for name in ("unknown ca", "bad certificate", "certificate unknown", "decrypt error")
-    ],
+    "another cluster.toml": [*causes.KEYS_REFUSED],
     OTHER_RELEASE: [causes.OTHER_PROTOCOL],
     "unknown host": [causes.UNKNOWN_HOST],
     "malformed reply": [causes.MALFORMED],
