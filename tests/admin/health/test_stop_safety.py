@@ -5,12 +5,14 @@ from dataclasses import replace
 import pytest
 
 from qunfs import cluster
-from qunfs.admin import drill
+from qunfs.admin import drill, resize
 from qunfs.admin.health import collect, direct_queries
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.stop_safety import Action, describe, faults, faults_left, obstacles, still_restarting
+from qunfs.cluster import resizing
 from qunfs.host.drill_faults import Fault
+from qunfs.protocol.model.quorum import threshold
 from tests.support.health_views import everywhere, view_of
 
 TYPES = {
@@ -71,9 +73,14 @@ def test_a_type_can_be_changed_added_or_removed_one_server_at_a_time(made, old, 
         assert not still_restarting(with_types(made, new * (server + 1) + old * (5 - server)), server)
 
 
-def test_the_new_servers_of_a_resize_need_the_types_of_the_old_ones(made):
-    new = replace(with_types(made, "1122--"), predecessors=with_types(made, "111111").status)
-    assert [one.server for one in faults(new, Action.JOIN)] == [2, 3, 4, 5]
+@pytest.mark.parametrize(
+    ("old", "new", "steps"), [("111111", "111111", 0), ("111111", "1122--", 4), ("111222", "------", 1)]
+)
+def test_a_resize_waits_until_the_new_servers_have_the_types(tmp_path, monkeypatch, old, new, steps):
+    made = resizing.begin(cluster.create(tmp_path / "c", b=1, clients=1).directory, threshold(1, 1), None)
+    views = iter([with_types(made, old), with_types(made, new)])
+    monkeypatch.setattr(resize, "collect_servers", lambda *_: next(views))
+    assert len(list(resize.ResizeReadiness(made).steps())) == steps
 
 
 def connected(least, most):
