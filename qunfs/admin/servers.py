@@ -8,9 +8,12 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from qunfs.admin.empty_start import require_may_start_empty
+from qunfs.admin.health.direct_queries import keys_here, status_as
+from qunfs.admin.health.disk_agreement import disks_disagree
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.metrics import address
 from qunfs.admin.server_groups import check_groups
@@ -18,9 +21,10 @@ from qunfs.base import lookups
 from qunfs.base.formatting import counted, named, quoted
 from qunfs.base.open_files import open_files
 from qunfs.base.own_code import python_command
-from qunfs.base.paths import descriptor_of, give_to_owner, is_root_visiting, open_log
-from qunfs.cluster import Cluster
-from qunfs.host import disks, lock_files, processes, systemd_units
+from qunfs.base.paths import descriptor_of, give_to_owner, is_root_visiting, make_folder, open_log
+from qunfs.base.steps import Do, Step, text_of
+from qunfs.cluster import Cluster, keys
+from qunfs.host import disks, lock_files, processes, serve_options, systemd_units
 from qunfs.host.daemon_records import Daemon
 from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.net.host_port import format_address
@@ -66,14 +70,19 @@ def start(
     """Start replicas on this machine, and return those that have lost their data and are being rebuilt.
 
     Replicas without data start last, and are checked together, because none of them could know that the others are
-    empty too.  Raises LocalError.
+    empty too.  If the disks of this machine's servers disagree, they are stopped again.  Raises LocalError.
     """
 
     def launch(group: Sequence[int]) -> None:
         if systemd_units.can_start(cluster):
-            for server in group:
-                _give_folder_to_owner(cluster, server)
-            systemd_units.start(cluster, group, warn)
+            with ExitStack() as stack:
+                for server in group:
+                    _give_folder_to_owner(cluster, server)
+                    if "--accept-loss" in arguments:
+                        make_folder(cluster.run_directory)
+                        keys.replace(serve_options.loss_permit(cluster, server), "")
+                        stack.callback(serve_options.loss_permit(cluster, server).unlink, missing_ok=True)
+                systemd_units.start(cluster, group, warn)
             return
         if group and systemd_units.are_installed(cluster):
             warn("warning: only root can install units for the new servers, so they will not start after a reboot")
@@ -93,6 +102,11 @@ def start(
     # If all of the cluster's servers are empty, there is no running server to ask about them.
     lost = require_may_start_empty(cluster, empty) if 0 < len(empty) < cluster.n else []
     launch(empty)
+    running = running_here(cluster)
+    if len(running) > cluster.t > 0 and disks_disagree(status_as(cluster, keys_here(cluster, None), running)):
+        systemd_units.stop(cluster, servers)
+        salvage = Step(Do.STOP_AND_SALVAGE, "the servers' disks disagree, so save the names for a new cluster:")
+        raise LocalError(text_of((salvage,), cluster.directory))
     if without_disk:
         raise LocalError(f"{named('server', list(without_disk))} did not start: {without_disk[min(without_disk)]}")
     return lost

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from qunfs.base.formatting import quoted
@@ -35,6 +36,11 @@ def adopt(cluster: Cluster, server: int) -> list[str]:
 def durability_of(cluster: Cluster, server: int) -> list[str]:
     """Return ``--durability`` and its value from a replica's options, or [] if they are unknown."""
     return list(processes.replica(cluster, server).record.options[:2])
+
+
+def loss_permit(cluster: Cluster, server: int) -> Path:
+    """Return the file that stands for ``--accept-loss`` in a replica's next start.  systemd passes on no options."""
+    return cluster.run_directory / f"accept-loss-{cluster.label(server)}"
 
 
 def up_command(cluster: Cluster, options: Sequence[str]) -> str:

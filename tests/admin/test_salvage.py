@@ -8,6 +8,7 @@ import signal
 import struct
 import subprocess
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -234,6 +235,16 @@ def test_fewer_disks_give_what_they_have_and_exit_with_4(ruin: Ruin, count: int)
     ruin.write(range(count))
     assert ruin.salvage(code=4) == ruin.lines
     assert ("not confirmed" in ruin.output) == (count == 1)
+
+
+def test_disks_of_different_moments_keep_a_directory_on_which_no_two_agree(ruin: Ruin) -> None:
+    ruin.write(range(6))
+    busy = ruin.named(b"d0")
+    for server in range(6):
+        with closing(ruin.open(server)) as store:
+            for time in range(2, 2 * server + 4):
+                update(store, busy, method_at(time, busy, on=store.history(busy).head), {})
+    assert names_in(ruin.salvage(code=4)) == names_in(ruin.lines)
 
 
 def test_a_missing_directory_is_reported_and_its_files_are_kept(ruin: Ruin) -> None:

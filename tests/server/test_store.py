@@ -18,7 +18,7 @@ from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.startup_state import HAS_PAST
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
-from qunfs.server.store import ReplicaStore, advice_on_old_data, open_store, set_aside
+from qunfs.server.store import RECOVERY, ReplicaStore, advice_on_old_data, open_store, set_aside
 from tests.support import disks
 from tests.support.records import barrier_at, history_of, timestamp
 
@@ -119,6 +119,15 @@ def test_an_async_store_does_not_trust_itself_after_a_reboot(data, durability, a
     store = open_store(data, GENESIS, durability, accept_loss=True, boot_id=another_boot)
     store.close(clean=False)
     open_store(data, GENESIS, durability, boot_id=another_boot).close()
+
+
+def test_only_a_start_after_an_unclean_stop_changes_the_recovery_number(data):
+    numbers = []
+    for clean in (False, True, False, True):
+        store = open_store(data, GENESIS)
+        numbers.append(store.note(RECOVERY))
+        store.close(clean)
+    assert [numbers.index(number) for number in numbers] == [0, 1, 1, 3]
 
 
 def test_a_killed_async_store_is_safe_once_a_sync_one_had_it(data, another_boot):

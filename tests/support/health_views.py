@@ -57,6 +57,7 @@ def everywhere(**change):
 
 
 CASES = {
+    "DISKS_DISAGREE": {"disks_disagree": True},
     "UNAVAILABLE": {"probe": ProbeResult("a read did not finish")},
     "NO_SPACE": {"replicas": everywhere(room="none")},
     "BLOCKS_UNWRITABLE": {"blocks": everywhere(usage=FULL)},

@@ -11,5 +11,5 @@ reads a message, so every message can be reworded.
 * ``replicas.py`` interprets them.
 * ``contents_problems.py`` has the rules for block servers, and ``silent_servers.py`` those for a server that is down.
 * ``proofs.py`` remembers the proofs against servers on this machine, and ``accusations.py`` shares them.
-* ``probe.py`` tests a real read and write.
+* ``probe.py`` tests a real read and write, and ``disk_agreement.py`` compares the disks after crashes.
 """

@@ -46,6 +46,7 @@ class Code(Enum):
     server's number, and are filled in.
     """
 
+    DISKS_DISAGREE = CRITICAL, NONE, Step(Do.STOP_AND_SALVAGE, "save the names for a new cluster:")
     UNAVAILABLE = CRITICAL, NONE, note("fix the servers' problems")
     NO_SPACE = CRITICAL, NONE, note("nothing can be created until there is free space; removing still works")
     BLOCKS_UNWRITABLE = CRITICAL, NONE, note("start more block servers, or free space on them")
@@ -141,9 +142,19 @@ class Code(Enum):
     )
     FOLDER_LOST = WARNING, NONE, note("restore it"), Step(Do.GIVE_UP_FOLDER, "give it up:", argument="FOLDER", joint=OR)
     FOLDER_FULL = WARNING, NONE, note("remove files, or enlarge its file system")
-    SNAPSHOTS_DAMAGED = WARNING, NONE, note("take a new snapshot"), Step(Do.SCRUB, "to list the damaged ones, run:")
+    SNAPSHOTS_DAMAGED = (
+        WARNING,
+        NONE,
+        note("take a new snapshot"),
+        Step(Do.SCRUB, "to list the damaged ones, and again once they have expired or are dropped, run:"),
+    )
     COPIES_MISSING = WARNING, NONE, Step(Do.SCRUB, "when the block servers work, run:", argument="--quick")
-    BLOCK_SERVER_ACCUSED = WARNING, NONE, Step(Do.REPLACE, condition="a scrub by a trusted client confirms this")
+    BLOCK_SERVER_ACCUSED = (
+        WARNING,
+        NONE,
+        Step(Do.REPLACE, condition="a scrub by a trusted client confirms this"),
+        Step(Do.SCRUB, "then:"),
+    )
     UPKEEP_FAILED = WARNING, NONE, note("see the log of upkeep")
     UPKEEP_LATE = WARNING, NONE, note("see its log"), Step(Do.UPKEEP, "start:", joint=OR)
     SNAPSHOT_MISSED = WARNING, NONE, note("see the log of upkeep"), Step(Do.UPKEEP, "start:", joint=OR)

@@ -23,6 +23,7 @@ from msgspec import structs
 
 from qunfs.admin import folders
 from qunfs.admin.health import accusations, direct_queries, proofs
+from qunfs.admin.health.disk_agreement import disks_disagree
 from qunfs.admin.health.probe import run_probe
 from qunfs.admin.health.replicas import (
     CLOSED,
@@ -98,6 +99,7 @@ def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: b
     view = ClusterView(status, time.time(), probe=ProbeResult() if probe else None)
     view.client = cluster.client(client)
     _fill(view, view.cluster.client_tls(client), seconds, view.client.name)
+    view.disks_disagree = disks_disagree(view.status)
     if new is not None:
         view.resize = _resize_progress(view.status, new)
     return view

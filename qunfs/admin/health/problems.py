@@ -163,6 +163,8 @@ def _resize_problems(view: ClusterView) -> Iterator[Problem]:
 def _service_problems(view: ClusterView) -> Iterator[Problem]:
     """Yield the problems that concern every operation.  A probe's outcome overrides the replicas' reports."""
     status = view.status
+    if view.disks_disagree:
+        yield Problem(Code.DISKS_DISAGREE, None, "too many servers have lost updates, and their disks disagree")
     if view.probe is not None:
         if view.probe.key_failure:
             yield Problem(Code.NO_CONTENTS_KEY, None, f"this client can read no file: {view.probe.key_failure}")

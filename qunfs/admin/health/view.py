@@ -117,6 +117,8 @@ class ClusterView:
     predecessors: ClusterStatus | None = None
     """In a view of a resize's new servers, the status of the old ones, whose types they need."""
     probe: ProbeResult | None = None
+    disks_disagree: bool = False
+    """True if so many replicas have lost updates that some objects may never work again."""
     inconsistent_snapshot: CatalogEntry | None = None
     """The newest snapshot, if it is not crash-consistent."""
     proofs: list[Suspect] = field(default_factory=list)

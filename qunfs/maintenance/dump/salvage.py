@@ -142,7 +142,11 @@ class Salvage:
             found = self._db.execute("SELECT * FROM offer WHERE obj = ?", (signed(obj),))
             return [Offer(disk, parse_candidate_untrusted(wire)[0], *rest) for _, disk, wire, *rest in found]
 
-        return VersionChooser(self._quorums, disks, offers)
+        chooser = VersionChooser(self._quorums, disks, offers)
+        objects = self._db.execute("SELECT DISTINCT obj FROM offer")
+        if chooser.is_complete and any(chooser.has_gap(obj % _ID_END) for (obj,) in objects):
+            return VersionChooser(self._quorums, [disk._replace(is_damaged=True) for disk in disks], offers)
+        return chooser
 
     def rows(self, obj: int, choice: Choice) -> Iterator[Row]:
         """Yield the chosen state of an object.  The changes of rival versions are all applied."""

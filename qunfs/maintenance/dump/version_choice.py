@@ -107,6 +107,16 @@ class VersionChooser:
             return Choice(parents[:1] or ([] if self.is_complete else shown.newest[:1]))
         return Choice(standing, parents[0] if parents else None)
 
+    def has_gap(self, obj: int) -> bool:
+        """Return whether b+1 disks show a later version as established than any that is believed.
+
+        That cannot happen if the disks suffice.  So they are from different moments, although none looks outdated.
+        """
+        shown = self._shown(obj)
+        newest = max([version.record.src for version in shown.versions], default=ZERO_TIMESTAMP)
+        ahead = self._set(one.disk for one in shown.offers if one.is_base and one.record.src > newest)
+        return self.is_agreed(ahead) and not shown.is_removed
+
     def is_agreed(self, disks: int) -> bool:
         """Return whether a set of disks includes a correct one."""
         return all(map(self._quorums.exceeds_malevolent, self._halves(disks)))

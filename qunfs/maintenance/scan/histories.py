@@ -17,7 +17,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp,
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
 TIMEOUT_S: Final = 10.0
 """Timeout for one request to a replica, after which a stopped or overloaded replica is skipped."""
@@ -89,6 +89,16 @@ def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
     """
     holders = holders_of({server: history.latest for server, history in histories.items()})
     return any(record.kind is not Kind.BARRIER and quorums.contains_quorum(mask) for record, mask in holders.items())
+
+
+def is_forgotten(quorums: QuorumSystem, earlier: Histories, later: Histories) -> bool:
+    """Return whether a repairable set is behind a version that was established, which shows that disks have lost it.
+
+    ``later`` must be requested after ``earlier`` has arrived, or a concurrent update would look the same.
+    """
+    witness = completing(quorums.exceeds_malevolent, sorted(earlier, key=lambda s: earlier[s].base.src, reverse=True))
+    established = ZERO_TIMESTAMP if witness is None else earlier[witness].base.src
+    return quorums.contains_repairable(mask_of([s for s, history in later.items() if history.head.src < established]))
 
 
 def newest_agreed(quorums: QuorumSystem, holders: Mapping[LogicalTimestamp, int]) -> LogicalTimestamp:

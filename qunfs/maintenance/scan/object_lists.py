@@ -160,8 +160,8 @@ class ObjectListComparison:
     ) -> None:
         """Prepare the comparison.
 
-        ``on_unsettled`` is called with each existing object of which no quorum lists the same version.  With
-        ``everything``, removed and half-created objects also count as existing, unless a quorum has no record of them.
+        ``on_unsettled`` is called with each existing object, of any type, of which no quorum lists the same version.
+        With ``everything``, removed and half-created objects count as existing, unless a quorum has no record of them.
         """
         self._on_unsettled = on_unsettled
         self._everything = everything
@@ -259,10 +259,9 @@ class ObjectListComparison:
         if is_lease_object(obj) and self._quorums.exceeds_malevolent(mask_of(list(listings))):
             self.lease_objects.append(obj)
         is_there = not self._is_unused(listings, heard) if self._everything else self._may_be_there(listings)
-        is_there = is_there and is_valid(obj)
         if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):
             self._on_unsettled(obj)
-        return is_there
+        return is_there and is_valid(obj)
 
     def _is_unused(self, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
         """Return whether a quorum has no record of an object.  A replica that is not in ``heard`` may have one."""

@@ -70,6 +70,17 @@ def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(hosts: Hosts) ->
     assert "replicas run as root" in run("mv /srv/c/cluster.toml{,.retired}; qunfs up /srv/copy")
 
 
+def test_a_loss_is_accepted_for_one_start(hosts: Hosts) -> None:
+    run = booted(hosts)
+    run(deployed("-b 0") + "; qunfs up /srv/c")
+    power_cut = "qunfs down /srv/c; cd /srv/c/servers/0/data; mv clean unclean; echo async another-boot >unclean"
+    for _ in range(2):
+        run(power_cut)
+        assert hosts.attempt("host", "qunfs up /srv/c").returncode == 1
+        run("qunfs up /srv/c --accept-loss")
+        hosts.await_check("host", "/srv/c", 0)
+
+
 def test_one_host_serves_two_clusters(hosts: Hosts) -> None:
     run = booted(hosts)
     run(deployed("-b 0 --contents replicated") + "; systemctl enable --now qunfs-server@0")
