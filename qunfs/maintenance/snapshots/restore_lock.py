@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from qunfs.client.driver.client import QuClient
-from qunfs.client.locks.errors import LockLost
+from qunfs.client.locks.errors import LockLost, LocksUnavailable
 from qunfs.client.locks.fence import Fence
 from qunfs.client.locks.locker import NO_PLACE, Locker
 from qunfs.client.locks.ranges import END, Lock
@@ -47,8 +47,10 @@ async def restore_lock(core: QuClient, say: Callable[[str], None]) -> AsyncItera
         request = locks.locker.request(Lock(ROOT, "restore", 0, END, True, pid=os.getpid()), SUPERUSER, wait=True)
         if not await request.wait(_QUIET_S):
             say("waiting for another restore to end, or for a killed one's lock to expire; see: qunfs locks DIR /")
-        await request.outcome()
         try:
+            await request.outcome()
             yield Fence(core, locks.locker)
+        except* LocksUnavailable as error:
+            raise LocalError("cannot lock /, as during a load or on full disks; see: qunfs status DIR") from error
         except* LockLost as error:
             raise LocalError("this restore has lost its lock, perhaps to another one; run it again") from error
