@@ -193,6 +193,14 @@ class Rival:
         if not self._send(Kind.BARRIER, self._view()):
             self._send(Kind.BARRIER, self._view(stale=True))
 
+    def split_barriers(self) -> None:
+        """A different one at each half of the servers, so that no quorum allows a copy."""
+        n = self.site.quorums.n
+        view = self._view(stale=True)
+        other = ObjectHistorySet.of(self.obj, {s: self.site.history(s, self.obj) for s in range(n)}, view.mask)
+        self._send(Kind.BARRIER, view, range(n // 2))
+        self._send(Kind.BARRIER, other, range(n // 2, n))
+
     def unfinished(self) -> None:
         """Barriers, and copies and METHODs that only some servers get."""
         to = self.site.chance.sample(range(self.site.quorums.n), self.site.chance.randrange(1, self.site.quorums.n))

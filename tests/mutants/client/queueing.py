@@ -10,9 +10,11 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 QUEUE = "qunfs/protocol/replica/contention_queue.py"
+REPAIR = "qunfs/protocol/client/repair.py"
 CROWD = "tests/protocol/client/test_queueing.py"
 NO_CONTENTION = f"{CROWD}::test_neither_stale_histories_nor_a_liar_make_a_client_queue"
 LOSER = f"{CROWD}::test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket"
+IN_TURN = f"{CROWD}::test_a_turn_from_the_queue_is_spent_without_a_read_or_a_pause"
 LONG_WAITS = f"{CROWD}::test_only_repeated_long_waits_cause_turns"
 
 
@@ -58,6 +60,12 @@ def repairs_never_queue() -> None:
 def the_front_never_waits_for_a_replica() -> None:
     """A liar makes the client send barriers without a pause."""
     leaves_unchanged(_RepairProgress.note_outcome, "_busy_steps")
+
+
+@mutant("a repair knows that the queue has begun its turn", REPAIR, IN_TURN)
+def a_turn_is_an_ordinary_call() -> None:
+    """A repair reads before each step and pauses, so it outlasts its turn, and rivals undo it for ever."""
+    returns(Place.begins_turn, False)
 
 
 @mutant("a quorum must call", QUEUE, f"{CROWD}::test_a_crowd_beside_a_replica_that_lies_about_the_queue[early-calls]")
