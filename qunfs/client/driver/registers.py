@@ -11,9 +11,11 @@ from qunfs.client.driver.base import ClientNetworkDriver, log
 from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Cluster
 from qunfs.cluster.signatures import ClientSignatures
+from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.registers.client import RegisterClient
-from qunfs.registers.messages import READ_ONLY, REFUSALS
+from qunfs.registers.messages import READ, READ_ONLY, REFUSALS, pack_question
+from qunfs.registers.records import key_of
 from qunfs.registers.variants import Variant, u_dissemination
 
 FLUSH_S: Final = 5.0
@@ -39,6 +41,11 @@ class Registers(ClientNetworkDriver[RegisterClient]):
         super().__init__(
             cluster, principal, RegisterClient(variant, principal.index, self.signatures, buffers), variant.n
         )
+
+    def on_connected(self, connection: Connection) -> None:
+        """Send a first request, so that ``qunfs status`` knows that this program may need only some servers."""
+        connection.send(pack_question(READ, 0, key_of(self.variant, b"-")))  # No operation has the number 0.
+        super().on_connected(connection)
 
     async def read(self, name: str | bytes) -> bytes | None:
         """Return a register's value, or None if it was never written.  Waits while too few servers answer.

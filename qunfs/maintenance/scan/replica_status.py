@@ -92,10 +92,13 @@ class ReplicaStatus:
         # Protocol 18 says only which clients are connected, and which types are installed.
         connected = [(client, 1, _UNCOUNTED) for client in valid_items(int, report.get("clients"))]
         connected += valid_items(tuple[int, int, int], report.get("client_connections"))
-        self.programs_min = Counter({client: least for client, least, _ in connected})
-        """Number of each client's connections from programs that dial every replica.  Clients of registers do not."""
+        self.programs_min = Counter({client: max(least, min(most, 1)) for client, least, most in connected})
+        """Number of each client's connections from programs that dial every replica.  Clients of registers do not.
+
+        Connections that have sent nothing count as one in all, since those of protocol 18 may be for registers.
+        """
         self.programs_max = Counter({client: most for client, _, most in connected})
-        """The same, including the connections whose use is unknown because they have sent nothing."""
+        """The same, including all connections that have sent nothing."""
         self.older_clients = set(valid_items(int, report.get("older_clients")))
         """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
         versions = dict(valid_items(tuple[str, int], report.get("type_versions")))

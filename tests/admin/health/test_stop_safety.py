@@ -91,6 +91,7 @@ def connected(least, most):
     ("reports", "missed"),
     [
         pytest.param(everywhere(**connected(2, 2)) | {3: connected(1, 1)}, [3], id="one of two programs"),
+        pytest.param(everywhere(**connected(0, 1)) | {3: connected(0, 0)}, [3], id="idle"),
         pytest.param(everywhere(**connected(2, 2)) | {3: connected(1, 2)}, [], id="nothing sent there"),
         pytest.param(everywhere(**connected(1, 1)) | dict.fromkeys(range(4), connected(1, 2)), [], id="registers"),
         pytest.param(everywhere(**connected(1, 1)) | {3: connected(9, 9)}, [], id="liar"),

@@ -40,10 +40,11 @@ async def test_registers_need_only_some_servers(made, client):
         assert await faulty(made) == []
 
 
-@pytest.mark.parametrize("client", ["client-1", "client-2"])
-async def test_a_program_that_misses_a_server_is_seen_whoever_asks(made, client, monkeypatch):
+@pytest.mark.parametrize(("client", "is_idle"), [("client-1", False), ("client-2", False), ("client-2", True)])
+async def test_a_program_that_misses_a_server_is_seen_whoever_asks(made, client, is_idle, monkeypatch):
     dial = QuClient._dial
     monkeypatch.setattr(QuClient, "_dial", lambda self, server: None if server == 5 else dial(self, server))
     async with open_client(made, client, REGISTRY) as core:
-        await MetadataService(core, made.n, secrets.randbits).getattr(SUPERUSER, ROOT)
+        if not is_idle:
+            await MetadataService(core, made.n, secrets.randbits).getattr(SUPERUSER, ROOT)
         assert await faulty(made) == [("CLIENT_CUT_OFF", 5)]
