@@ -13,7 +13,12 @@ variants for which too few have answered.
 
 Damaged files are set aside, and then count as lost.  But first a listing must show that enough peers have lost nothing.
 Otherwise a power cut that damages every server's log would make them all start empty, and agree that nothing was ever
-written.  Without such peers the files stay as they are, until the operator accepts the loss.
+written.  Without such peers the files stay as they are, until the operator accepts the loss.  The server then lists its
+peers before it answers, as after any loss.  But its peers may rely on the files that it could keep, or a cluster whose
+servers have all accepted a loss would wait for every one of them.
+
+Nobody else has the registers of a variant with f = 0.  So after a loss that was not accepted, the server refuses to say
+that one of those was never written.
 """
 
 import logging
@@ -40,6 +45,8 @@ may be missing.  Without this record, lost files would look like a server withou
 _NONE: Final = b"none"
 _KEPT: Final = b"kept"
 _LOST: Final = b"lost"
+_ONLY_COPIES_NOTE: Final = b"registers without copies"
+"""Key of a note that is ``_LOST`` from a loss of registers until the operator accepts it."""
 _AFTER_FAILURE_S: Final = 5.0
 _RETRY_FIRST_S: Final = 2.0
 _RETRY_MAX_S: Final = 600.0
@@ -65,6 +72,7 @@ class RegisterCatchUp:
         """The time from which :meth:`step` has work to do."""
         self._retry_s = _RETRY_FIRST_S
         registers.is_whole = False
+        registers.lacks_only_copies = store.note(_ONLY_COPIES_NOTE) == _LOST
         registers.on_open = self._note_kept
         if self._note == _NONE and registers.has_files():
             self._set_note(_KEPT)
@@ -72,7 +80,7 @@ class RegisterCatchUp:
 
     def status(self, now: float) -> dict[str, str]:
         """Return the status field of a server that lacks registers, or nothing."""
-        if self._registers.is_damaged:
+        if self._registers.is_damaged or (self._registers.lacks_only_copies and not self._usual.f):
             return {"lacks_registers": "log damaged"}  # Protocol 18 knows no other words for damage.
         if self._registers.is_failing(now):
             return {"lacks_registers": "failing"}
@@ -86,13 +94,32 @@ class RegisterCatchUp:
             log.warning("the registers of server %d are gone, and are copied from the other servers", self._server)
             self._registers.close()
             self._registers.is_damaged = False
-            self.note_loss()
-        elif self._registers.is_damaged and self._listing is None:
+            self._note_loss()
+        elif self._registers.is_damaged and self.due == math.inf:
             self.begin_anew()
 
-    def note_loss(self) -> None:
+    def note_lost_disk(self) -> None:
+        """Handle the replica's finding that its disk is empty or old.  With t = 0, that is reported for all data."""
+        self._note_loss(is_accepted=not self._usual.f)
+
+    def accept_loss(self, now: float) -> None:
+        """Give up the writes that the log has lost, or all of them if the database cannot be read either."""
+        if self._note == _NONE and not self._registers.lacks_only_copies:
+            return
+        was_whole = self._note != _LOST
+        self._note_loss(is_accepted=True)
+        self._store.commit()  # Otherwise the shortened files would pass for whole after a crash.
+        self._registers.accept_loss(now)
+        self._registers.is_witness = was_whole and not self._registers.is_damaged
+        if self._registers.is_damaged:
+            self._registers.set_aside(now)
+
+    def _note_loss(self, is_accepted: bool = False) -> None:
         """Record, with the store's next commit, that registers may be missing."""
         self._set_note(_LOST)
+        self._store.set_note(_ONLY_COPIES_NOTE, _NONE if is_accepted else _LOST)
+        self._registers.lacks_only_copies = not is_accepted
+        self._registers.is_witness = False
         self._registers.is_whole = False
         self.begin_anew()
 
@@ -126,8 +153,6 @@ class RegisterCatchUp:
             self._registers.is_whole = False
             self.begin_anew()
             return
-        if self._registers.is_given_up:
-            self._set_aside(now)
         self._registers.is_whole = self._note != _LOST
         if self._listing is None:
             self._store.commit()  # Otherwise a crash could leave a partial copy that passes for whole.
@@ -135,11 +160,11 @@ class RegisterCatchUp:
         listing = self._listing
         entries = listing.take(now)
         copied = 0 if self._registers.is_damaged else self._registers.adopt(entries, now, wall_ns)
-        if copied is None:
+        if copied is None and not self._registers.is_damaged:
             self._listing = None
             self.due = now + _AFTER_FAILURE_S
             return
-        self._is_behind = self._is_behind or copied > 0
+        self._is_behind = self._is_behind or bool(copied)
         if listing.is_done() and self._registers.is_damaged:
             self._heal(listing.coverage(), now)
         elif listing.is_done():
@@ -151,14 +176,12 @@ class RegisterCatchUp:
     def _heal(self, coverage: Coverage, now: float) -> None:
         """Set damaged files aside if the peers that have lost nothing can replace them."""
         self._listing = None
-        self.due = math.inf
         if self._usual.f and coverage._replace(heard=coverage.whole).is_enough_for(self._usual):
-            self._set_aside(now)
-
-    def _set_aside(self, now: float) -> None:
-        self.note_loss()
-        self._store.commit()  # Otherwise new, empty files would pass for whole after a crash.
-        self._registers.set_aside(now)
+            self._note_loss()
+            self._store.commit()  # Otherwise new, empty files would pass for whole after a crash.
+            self._registers.set_aside(now)
+        if self._registers.is_damaged:
+            self.due = now + _AFTER_FAILURE_S
 
     def _finish(self, listing: Listing, now: float) -> None:
         """End a pass.  After a loss, schedule another one if some peer was left out of it."""

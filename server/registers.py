@@ -42,7 +42,7 @@ from qunfs.registers.value_selection import record_to_copy
 from qunfs.server.database_checks import repair_structure
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
-from qunfs.server.store import ReplicaStore, set_aside
+from qunfs.server.store import MOVING, ReplicaStore, set_aside
 
 log = logging.getLogger("qunfs.server")
 
@@ -84,8 +84,10 @@ class RegisterService:
         """The peers whose registers were copied after a loss, if some are yet to be heard."""
         self.is_damaged = False
         """True from the discovery of damage until the files are set aside."""
-        self.is_given_up = False
-        """True if the operator has accepted the loss of damaged files, so they need not wait for the peers."""
+        self.is_witness = False
+        """True if the peers may rely on these files before they are whole, because their loss was accepted."""
+        self.lacks_only_copies = False
+        """True if registers of the variants with f = 0, which no other server has, may have been lost."""
         self.on_open: Callable[[], None] | None = None
         self._cluster = cluster
         self._rights = RegisterRights(cluster)
@@ -97,7 +99,7 @@ class RegisterService:
         self._server: RegisterServer | None = None
         self._replies: list[tuple[Connection, bytes]] = []
         self._reply_bytes = 0
-        self._lacks_space = False
+        self._lacks_space = self._has_logged_loss = False
         self._reopen_at = self._space_check_at = 0.0
         self._applied_seen = self._fsyncs_before = 0
 
@@ -209,24 +211,23 @@ class RegisterService:
             self._server = self._serve(self._server.table)
 
     def accept_loss(self, now: float) -> None:
-        """Give up the writes that the log has lost, or all of them if the database cannot be read either."""
-        self.is_damaged = False
+        """Open the files, if there are any, and give up the writes that their log has lost."""
         try:
             if self._server is None and lookups.exists(self._directory):
                 self._open(accept_loss=True)
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
-        self.is_given_up = self.is_damaged
 
     def set_aside(self, now: float) -> None:
-        """Move damaged files to a subdirectory.  The caller must have recorded the loss durably."""
+        """Move damaged files to a subdirectory, in place of earlier ones.  The loss must be on record, durably."""
         self._close_files()
+        shutil.rmtree(self._directory / "old1", ignore_errors=True)  # Otherwise a failing disk would fill up with them.
         try:
             log.warning("the damaged registers are now in %s: check the disk", set_aside(self._directory))
         except StorageError as error:
             self._fail(error, now)
         else:
-            self.is_damaged = self.is_given_up = False
+            self.is_damaged = False
             self._reopen_at = now
 
     def flush_last_record(self, now: float) -> None:
@@ -260,7 +261,7 @@ class RegisterService:
         if self._open_for(READ, now) != OK:
             return b""
         rows, is_last = ([], True) if self._server is None else self._server.table.page(after)
-        return pack_page(Page(after, rows, is_last, self.is_whole and not self.is_damaged))
+        return pack_page(Page(after, rows, is_last, (self.is_whole or self.is_witness) and not self.is_damaged))
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
         kind, number, key, _, record = parse_request_untrusted(payload)
@@ -270,6 +271,8 @@ class RegisterService:
         if not self._knows(key):
             return b""
         status = self._open_for(kind, now)
+        if kind == READ and status == OK and self._may_be_lost(key):
+            status = OUT_OF_ORDER
         if self._server is None or status != OK:
             return pack_reply(number, status)
         if is_copy:
@@ -289,6 +292,16 @@ class RegisterService:
             return self.is_whole
         variant = variant_of(key)
         return variant is None or self.coverage.is_enough_for(variant)
+
+    def _may_be_lost(self, key: bytes) -> bool:
+        """Return whether a register is absent here, and its only copy may have been among lost files."""
+        variant = variant_of(key) if self.lacks_only_copies else None
+        if variant is None or variant.f or (self._server is not None and self._server.table.record(key)):
+            return False
+        if not self._has_logged_loss:
+            log.error("the registers with f = 0 were lost: write them anew, or start once with --accept-loss")
+        self._has_logged_loss = True
+        return True
 
     def _open_for(self, kind: int, now: float) -> int:
         """Open the files, and return OK or the reason why not.  A READ does not create them."""
@@ -312,6 +325,8 @@ class RegisterService:
         return OK
 
     def _open(self, accept_loss: bool = False) -> None:
+        if lookups.exists(self._directory / MOVING):  # A crash has interrupted this move.
+            set_aside(self._directory)
         repair_structure(self._directory)
         self._rows = DiskRows(self._directory, self._durability, accept_loss, has_checksums=False)
         self._server = self._serve(Table(self._rows))

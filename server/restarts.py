@@ -136,7 +136,7 @@ def _run_once(
         closing.callback(service.registers.close)
         closing.callback(service.compaction.close)
         if accept_loss:
-            service.registers.accept_loss(time.monotonic())
+            service.catch_up.accept_loss(time.monotonic())
         service.config.on_reload = state.on_reload
         service.stopping = state.stopping
         if state.on_service is not None:

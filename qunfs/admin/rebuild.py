@@ -141,7 +141,7 @@ async def await_ready(
     Return the number of objects rebuilt, and for each client the number of objects with updates that it has abandoned.
     """
     rebuilt = 0
-    heard_at = trio.current_time()
+    heard_at = sound_at = trio.current_time()
     repair = _RepairProgress(heard_at)
     abandoned_records = AbandonedRecords(core, quorums)
     others = [other for other in range(quorums.n) if other != server]
@@ -157,6 +157,9 @@ async def await_ready(
         if status.has_deleted_files:
             raise LocalError(FILES_DELETED.format(server))
 
+        if status.lacks_registers != "log damaged" or not status.is_ready:
+            sound_at = heard_at
+        may_heal = status.lacks_registers == "log damaged" and core.cluster.t and heard_at - sound_at <= SILENT_S_MAX
         damaged = int(status.count("damaged_objects"))
         if not status.is_ready:  # It is starting or rebuilding.
             rebuilt = max(rebuilt, int(status.count("objects_learnt")))
@@ -178,7 +181,7 @@ async def await_ready(
                 await refresh(core, status.unsettled, lambda _done, _of: None)
         elif status.lacks_registers is None:
             return rebuilt, abandoned_records.by_client()
-        elif status.lacks_registers == "copying" or (status.lacks_registers == "log damaged" and core.cluster.t):
+        elif status.lacks_registers == "copying" or may_heal:
             show(f"server {server} {lack_of_registers(status)}")
         else:
             raise LocalError(f"server {server} {lack_of_registers(status)}")

@@ -175,6 +175,13 @@ def await_repair(made: Cluster, monkeypatch, statuses, replicas=None, lacking=()
     return []
 
 
+@pytest.mark.parametrize(("seconds", "heals"), [(rebuild.SILENT_S_MAX / 2, True), (rebuild.SILENT_S_MAX * 2, False)])
+def test_rebuild_waits_a_while_for_damaged_registers(stopped: Cluster, monkeypatch, seconds, heals) -> None:
+    statuses = iter([{"lacks_registers": "log damaged"}] * int(seconds / rebuild.LOOK_S))
+    await_repair(stopped, monkeypatch, statuses)
+    assert (next(statuses, None) is None) is heals
+
+
 @pytest.mark.parametrize("counter", ["objects_searched", "fetching_bytes"])
 def test_rebuild_waits_while_a_repair_advances(stopped: Cluster, monkeypatch, counter: str) -> None:
     assert await_repair(stopped, monkeypatch, (DAMAGED | {counter: count} for count in range(300))) == []

@@ -337,7 +337,7 @@ def test_damaged_files_stay_while_too_few_peers_could_replace_them(servers, lost
     )
     for server in damaged:
         servers.damage(lambda _: None, server)
-        servers.running[server].service.accept_loss(servers.now)
+        servers.running[server].catch_up.accept_loss(servers.now)
     servers.run(2 * TIMEOUT_S)
     assert [servers.read(server) for server in range(3)] == [record] * 3
 
@@ -350,10 +350,102 @@ def test_the_only_copy_is_set_aside_only_once_its_loss_is_accepted(tmp_path):
     servers.run(2 * TIMEOUT_S)
     assert (servers.lacks(0), set_aside(servers, 0)) == ("log damaged", [])
     servers.damage(lambda _: None, 0)
-    servers.running[0].service.accept_loss(servers.now)
+    servers.running[0].catch_up.accept_loss(servers.now)
     servers.run()
     assert (servers.read(0, key), servers.lacks(0), len(set_aside(servers, 0))) == (b"", None, 1)
     servers.stop(0)
+
+
+def accept_loss(servers, *which):
+    for server in which:
+        servers.damage(lambda _: None, server)
+        servers.running[server].catch_up.accept_loss(servers.now)
+
+
+def asked(servers, key):
+    """Return server 0's status and record."""
+    return servers.ask(0, messages.pack_question(messages.READ, 1, key))[1:]
+
+
+@pytest.mark.parametrize("damage", [garbage, without_log, shutil.rmtree])
+def test_a_lost_only_copy_is_an_error_until_it_is_written_or_given_up(servers, damage):
+    one, other = (key_of(u_dissemination(0), name) for name in (b"one", b"other"))
+    servers.write(one, [0])
+    servers.write(other, [0])
+    servers.damage(damage, 0)
+    servers.run(3.0)
+    servers.damage(lambda _: None, 0)
+    servers.run()
+    assert (asked(servers, one), asked(servers, X)) == ((messages.OUT_OF_ORDER, b""), (messages.OK, b""))
+    record = servers.write(one, [0])
+    assert (asked(servers, one), asked(servers, other)) == ((messages.OK, record), (messages.OUT_OF_ORDER, b""))
+    accept_loss(servers, 0)
+    servers.run()
+    assert (asked(servers, one), asked(servers, other)) == ((messages.OK, record), (messages.OK, b""))
+
+
+def test_a_single_server_reports_deleted_registers_until_their_loss_is_accepted(tmp_path):
+    servers = Servers(cluster.create(tmp_path, b=0, clients=2))
+    servers.write(key := key_of(u_dissemination(0), b"x"), [0])
+    servers.lose(0)
+    servers.run()
+    assert (asked(servers, key), servers.lacks(0)) == ((messages.OUT_OF_ORDER, b""), "log damaged")
+    accept_loss(servers, 0)
+    servers.run()
+    assert (asked(servers, key), servers.lacks(0)) == ((messages.OK, b""), None)
+    servers.stop(0)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_after_an_accepted_loss_a_server_catches_up_before_it_answers(servers, is_killed):
+    record = servers.write(X, (0, 1, 2))
+    servers.damage(without_log, 0)
+    accept_loss(servers, 0)
+    if is_killed:
+        servers.damage(lambda _: None, 0)
+    servers.run(0.05)
+    assert servers.read(0) is None
+    servers.run()
+    assert servers.read(0) == record
+
+
+def test_servers_that_all_accept_a_loss_do_not_wait_for_a_dead_one(servers):
+    record = servers.write(X, range(4))
+    servers.stop(3)
+    servers.damage(without_log, 0, 1)
+    accept_loss(servers, 0, 1, 2)
+    servers.run(2 * TIMEOUT_S)
+    assert [servers.read(server) for server in range(3)] == [record] * 3
+
+
+def test_two_damaged_servers_heal_from_the_other_two(servers):
+    record = servers.write(X, (0, 1, 2))
+    servers.damage(garbage, 0, 1)
+    servers.run(4 * TIMEOUT_S)
+    assert [(servers.read(server), servers.lacks(server)) for server in (0, 1)] == [(record, None)] * 2
+
+
+def test_only_the_latest_damaged_files_are_kept(servers):
+    servers.write(X, range(4))
+    for damage in (without_log, garbage):
+        servers.damage(damage, 0)
+        servers.run(3.0)
+    (kept,) = set_aside(servers, 0)
+    assert (kept / "data.mdb").read_bytes().startswith(b"garbage")
+
+
+def test_a_move_that_a_crash_has_interrupted_is_finished(servers):
+    def half_moved(directory):
+        garbage(directory)
+        (directory / "old.part").mkdir()
+        (directory / "data.mdb").rename(directory / "old.part/data.mdb")
+
+    record = servers.write(X, range(4))
+    servers.stores[0].set_note(b"registers", b"lost")
+    servers.damage(half_moved, 0)
+    servers.run(3.0)
+    (kept,) = set_aside(servers, 0)
+    assert (servers.read(0), kept.name, (kept / "data.mdb").read_bytes()[:7]) == (record, "old1", b"garbage")
 
 
 @pytest.mark.parametrize("disk", ["empty", "older"])
