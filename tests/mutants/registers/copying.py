@@ -52,6 +52,28 @@ def one_variant_vouches_for_all() -> None:
     returns(Coverage.is_enough_for, True, inside=RegisterService._knows)
 
 
+@mutant(
+    "a lost only copy is an error",
+    CATCHING_UP,
+    f"{TEST}a_lost_only_copy_is_an_error_until_it_is_written_or_given_up[garbage]",
+    quick=False,
+)
+def lost_only_copies_read_as_unwritten() -> None:
+    """A healed server says that a register with f = 0 was never written."""
+    returns(RegisterService._may_be_lost, False)
+
+
+@mutant(
+    "an accepted loss is a loss",
+    CATCHING_UP,
+    f"{TEST}after_an_accepted_loss_a_server_catches_up_before_it_answers[False]",
+    quick=False,
+)
+def shortened_logs_pass_for_whole() -> None:
+    """A server answers from a log that was cut off."""
+    returns(RegisterCatchUp._note_loss, None, inside=RegisterCatchUp.accept_loss)
+
+
 @mutant("only whole peers count", LISTING, f"{TEST}a_peer_that_lacks_registers_too_is_no_witness", quick=False)
 def lacking_peers_count_as_witnesses() -> None:
     """Two servers that have lost their registers confirm to each other that there are none."""
