@@ -1,6 +1,6 @@
 """Exact restore: build the snapshot's tree beside the live one, swap the two, and keep the replaced tree.
 
-Usually one atomic exchange of two names swaps the trees.  That fails for a directory that clients hold by its id, such
+Usually one atomic update renames both trees.  That fails for a directory that clients hold by its id, such
 as the root, a mounted directory or a volume: they would follow it into the backup.  So such a directory *stays*, as do
 those above it, and only its entries are swapped.  The replaced files are never deleted, but get a name with ``KEPT``.
 
@@ -18,10 +18,11 @@ from qunfs.base.concurrency import gather
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots import chains
 from qunfs.maintenance.snapshots.drafts import is_draft
 from qunfs.maintenance.snapshots.restoring import FILES_TOGETHER, Destination, Restore
 from qunfs.maintenance.snapshots.tree_diff import Change, ObjectError, Pair, Path, list_directory, pairs, path_text
-from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.errors import LocalError
@@ -136,14 +137,17 @@ class ExactRestore(Restore):
         if self._is_plain_rename(place):
             await super()._name(old, place, flags)
             return
-        # Rename the restored tree from its staging name before the swap.  If live files ever had a staging name, a
-        # rerun would overwrite them.
         draft = place._replace(name=self._draft(old))
         kept = await self._name_to_keep(place)
-        await self._move(draft, kept)
-        if (status := await self._rename(kept, place, RENAME_EXCHANGE, live=place)) is not nfsstat3.NFS3_OK:
-            await self._move(kept, draft)
-            raise LocalError(f"{self._text(place)}: {status.name}; move it away, and run this again")
+        live, built = [(await self._service.find(SUPERUSER, one.where, one.name)).object for one in (place, draft)]
+        if not (live and built):
+            raise LocalError(f"{self._text(place)} or its staging directory was moved meanwhile; run this again")
+        aside = chains.rename(place.where, place.name, live, kept.name, None)
+        into_place = chains.rename(place.where, draft.name, built, place.name, None)
+        if refused := (await self._run_sequences([[aside, into_place]])).get(0):
+            if refused.call is aside:  # As for a file that has lost bytes.
+                await self._move(place, kept)
+            await self._move(draft, place)
         self.done.replaced = 1
         self.done.kept = self._text(kept)
 
@@ -231,20 +235,17 @@ class ExactRestore(Restore):
             suffix = stamp + b"-" + secrets.token_hex(2).encode()
 
     async def _move(self, source: Destination, to: Destination) -> None:
-        self._check(await self._rename(source, to, RENAME_NOREPLACE, live=source), source)
-
-    async def _rename(self, source: Destination, to: Destination, flags: int, live: Destination) -> nfsstat3:
-        """Rename, even if the file at ``live`` is marked as having lost bytes.  It gets its mark back afterwards."""
-        rename = partial(self._service.rename, SUPERUSER, source.where, source.name, to.where, to.name, flags)
+        """Rename, even a file that is marked as having lost bytes.  It gets its mark back afterwards."""
+        service = self._service
+        rename = partial(service.rename, SUPERUSER, source.where, source.name, to.where, to.name, RENAME_NOREPLACE)
         if (status := (await rename()).status) is nfsstat3.NFS3_OK:
-            return status
-        found = (await self._service.lookup(SUPERUSER, live.where, live.name)).obj_attributes
-        if not found or not found.loss:
-            return status
-        await self._service.note(SUPERUSER, found.fileid, loss=0)
-        status = (await rename()).status
-        # A regular file's ``rdev[0]`` has the code of the loss in its low byte, and the mark's author above that.
-        await self._service.note(SUPERUSER, found.fileid, loss=found.loss, author=found.rdev[0] >> 8)
-        if status is not nfsstat3.NFS3_OK:  # A new mark can look like a full disk.
-            raise ObjectError(f"{self._text(live)}: {status.name}; stop whatever writes to it, and run this again")
-        return status
+            return
+        found = (await service.lookup(SUPERUSER, source.where, source.name)).obj_attributes
+        if found and found.loss:
+            await service.note(SUPERUSER, found.fileid, loss=0)
+            status = (await rename()).status
+            # A regular file's ``rdev[0]`` has the code of the loss in its low byte, and the mark's author above that.
+            await service.note(SUPERUSER, found.fileid, loss=found.loss, author=found.rdev[0] >> 8)
+            if status is not nfsstat3.NFS3_OK:  # A new mark can look like a full disk.
+                raise ObjectError(f"{self._text(source)}: {status.name}; stop its writers, and run this again")
+        self._check(status, source)

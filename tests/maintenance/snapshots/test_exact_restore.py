@@ -9,9 +9,10 @@ import pytest
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots import chains
+from qunfs.maintenance.snapshots.exact_restore import ExactRestore
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
+from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.locks import LOCK
 from tests.maintenance.snapshots.trees import add_link, below, ransom, restore, without_kept
@@ -200,15 +201,14 @@ def test_refused_objects_are_reported_and_the_rest_is_restored(small: SnapshotCl
 
 
 def test_a_failed_swap_leaves_only_a_draft_which_nobody_may_add_to(small: SnapshotCluster, monkeypatch) -> None:
-    async def moved_away(self, *arguments, rename=MetadataService.rename):
-        if arguments[-1] == RENAME_EXCHANGE:
-            await rename(self, SUPERUSER, ROOT, b"d", ROOT, b"moved")
-        return await rename(self, *arguments)
+    async def moved_away(self, place, real=ExactRestore._name_to_keep):
+        await self._service.rename(SUPERUSER, ROOT, b"d", ROOT, b"moved")
+        return await real(self, place)
 
     small.planted()
     small.take()
     small.do(ransom)
-    monkeypatch.setattr(MetadataService, "rename", moved_away)
+    monkeypatch.setattr(ExactRestore, "_name_to_keep", moved_away)
     assert "run this again" in small.text("snapshot restore", "latest", "/d", "--exact", code=1)
     (draft,) = set(small.do(User.names)) - {b"moved", b"note"}
     where = small.do(User.attributes, draft).fileid
@@ -260,6 +260,8 @@ def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
             after = small.live()
             assert without_kept(after) == before
             assert newer in [below(after, top) for top in after]
+            if path == "/d":
+                assert [top for top in after if below(after, top) == below(before, "/d")] == ["/d"]
             if left >= 0:
                 break
         assert allowed >= 4
