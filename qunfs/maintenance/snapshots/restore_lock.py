@@ -25,6 +25,7 @@ from qunfs.protocol.model.errors import LocalError
 
 _QUIET_S: Final = 2.0
 """Time after which a restore says why it waits."""
+_WAITING: Final = "waiting for another restore, or 20 s for a killed one; to stop it: qunfs locks DIR / --break"
 
 
 class _RestoreLocks:
@@ -46,7 +47,7 @@ async def restore_lock(core: QuClient, say: Callable[[str], None]) -> AsyncItera
     async with running_locker(partial(_RestoreLocks, core)) as locks:
         request = locks.locker.request(Lock(ROOT, "restore", 0, END, True, pid=os.getpid()), SUPERUSER, wait=True)
         if not await request.wait(_QUIET_S):
-            say("waiting for another restore to end, or for a killed one's lock to expire; see: qunfs locks DIR /")
+            say(_WAITING)
         try:
             await request.outcome()
             yield Fence(core, locks.locker)
