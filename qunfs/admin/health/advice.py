@@ -78,8 +78,8 @@ def _last_resort(view: ClusterView, server: int) -> Steps:
     lost = "its newest operations"
     if view.missing_disks:  # The same option also starts servers without their disks.
         lost += ", and every disk that is still not mounted"
-    salvage = (Step(Do.STOP_AND_SALVAGE, condition="the disks then disagree"),) if view.cluster.t else ()
-    return note("too few servers can rebuild it"), Step(Do.ACCEPT_LOSS, f"to give up {lost}:"), *salvage
+    salvage = ", so only a dump with --salvage helps unless the disks prove to agree" if view.cluster.t else ""
+    return note(f"too few servers can rebuild it{salvage}"), Step(Do.ACCEPT_LOSS, f"to give up {lost}:")
 
 
 def _instead_of_giving_up(view: ClusterView, problem: Problem, server: int) -> Steps:

@@ -11,7 +11,7 @@ from qunfs.admin.health import advice
 from qunfs.admin.health.advice import advised
 from qunfs.admin.health.codes import Code, Problem
 from qunfs.admin.health.stop_safety import Action, obstacles
-from qunfs.base.steps import Do, Step, actions_of
+from qunfs.base.steps import Do, Step
 from qunfs.cli.remedies import causes
 from tests.support.health_views import DOWN, FAULTS, view_of, view_with
 
@@ -126,8 +126,7 @@ def test_a_rebuild_from_nothing_is_advised_only_if_it_would_be_accepted(made, mo
 @pytest.mark.parametrize("fault", ["unreadable", "power cut"])
 def test_a_loss_is_accepted_only_after_a_power_cut(made, fault):
     found = advised(view_with(made, {1: fault, 2: fault}))
-    actions = [actions_of(one.steps) for one in found]
-    assert any(some >= {Do.ACCEPT_LOSS, Do.STOP_AND_SALVAGE} for some in actions) == (fault == "power cut")
+    assert any(re.search("--salvage .* --accept-loss$", one.remedy) for one in found) == (fault == "power cut")
 
 
 @pytest.mark.parametrize(("b", "action"), [(0, Do.STOP_AND_ACCEPT_LOSS), (1, Do.OTHER)])
