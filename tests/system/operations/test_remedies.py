@@ -1,27 +1,22 @@
-"""Give real servers two faults, and do what ``qunfs status`` prints until the cluster is healthy."""
+"""Give real servers faults, and do what ``qunfs status`` prints until the cluster is healthy."""
 
-import re
-import shlex
 import shutil
 import signal
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, contextmanager
 from itertools import combinations_with_replacement
 
 import lmdb
 import pytest
 
-from qunfs import cluster
-from qunfs.admin.health import proofs
+from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
-from qunfs.admin.servers import stop_upkeep
+from qunfs.base.steps import Do
 from qunfs.host import processes
-from qunfs.protocol.model.errors import LocalError
-from tests.support.clusters import ASYNC, started
-from tests.support.commands import here, told
+from tests.support.clusters import started
+from tests.support.commands import run_here, told
 from tests.support.programs import eventually, qunfs
-from tests.support.upkeep_cluster import DATA, UpkeepCluster, User
-
-pytestmark = pytest.mark.long
+from tests.system.operations.remedy_cases import CASES, cut_the_power, remember_a_lie, start
+from tests.system.operations.remedy_site import NAMES, Site, whole_files, write_files
 
 FAULTS = (
     "stopped",
@@ -34,8 +29,8 @@ FAULTS = (
     "deleted",
     "liar",
     "crashed",
+    "power_cut",
 )
-NAMES = [b"%d" % number for number in range(8)]
 
 
 def damage_row(made, server):
@@ -52,9 +47,10 @@ def inflict(made, server, fault):
         eventually(lambda: server in collect_servers(made).status.those(lambda one: one.has_deleted_files))
         return
     if fault == "liar":
-        proof = {"server": server, "proof": True, "incarnation": 0, "count": 0, "first": 0, "last": 0}
-        proof |= {"evidence": "", "text": "", "told_by": ""}
-        proofs.remember(made, collect_servers(made).status.incarnations(), [proof])
+        remember_a_lie(made, server)
+        return
+    if fault == "power_cut":
+        cut_the_power(made, [server])
         return
     if fault == "crashed":
         processes.send_signal(pid := processes.replica_pid(made, server), signal.SIGABRT)
@@ -72,69 +68,59 @@ def inflict(made, server, fault):
     if fault == "bad_database":
         (data / "data.mdb").write_bytes(b"x" * 65536)
     if fault not in ("stopped", "lost_disk"):
-        with suppress(LocalError):
-            processes.start_and_wait(made, [server], ASYNC)
+        start(made, server)
 
 
-def mount_a_disk(made, text):
-    """Bring back one late disk that ``text`` names, and return whether there was one."""
-    for disk in made.directory.glob("servers/*/*.disk"):
-        if str((point := disk.with_suffix("")).relative_to(made.directory)) in text:
-            shutil.rmtree(point)
-            disk.rename(point)
-            point.with_suffix(".mounted").unlink()
-            return True
-    return False
+@contextmanager
+def site_with_files(level):
+    run_here("init", "c", *level, "--clients", 2, "--contents", "replicated", "--times", "gc_every=off,scrub_every=off")
+    with ExitStack() as stack:
+        site = Site(stack)
+        stack.enter_context(started(site.made, range(site.made.n)))
+        stack.callback(run_here, "down", site.directory, "--yes")
+        site.house.do(write_files)
+        yield site
 
 
-def take_a_step(made):
-    """Follow one remedy, mounting a disk only if there is no other.  Return the outcome at the end."""
-    text = here("status", made.directory)[1]
-    if text.startswith("HEALTHY"):
-        return "healthy"
-    if re.findall(r"^[A-Z_]+(?=:)", text, re.MULTILINE) == ["DEGRADED", "FILES_UNREADABLE"]:
-        return "files lost" if qunfs("contents", "scrub", made.directory).returncode else None
-    commands = re.findall(r"(?:^  |: )(qunfs (?!.*--help|.*--accept-loss).*)", text, re.MULTILINE)
-    harmless = [line for line in commands if not line.endswith((".dump", "--salvage"))]
-    if not harmless and mount_a_disk(made, text):
-        return None
-    for line in (harmless or commands)[-1:]:
-        print(text, "$", line)
-        for command in line.split(" && "):
-            ended = qunfs(*shlex.split(command)[1:])
-            assert ended.returncode in (0, 4), ended.stderr  # With 4, a scrub or salvage reports a faulty server.
-        if line.endswith("--salvage"):
-            return "salvaged"
-    return None
+def test_each_problem_and_each_advised_command_has_a_case():
+    assert set(Code) - {code for case in CASES.values() for code in case.codes} == set()
+    commands = {action for action in Do if action.command}
+    assert commands - {action for case in CASES.values() for action in case.runs} == set()
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("case", CASES.values(), ids=CASES)
+def test_the_remedy_works(tmp_path, monkeypatch, case):
+    monkeypatch.chdir(tmp_path)
+    with site_with_files(case.level) as site:
+        with closing(case.play(site)) as play:
+            next(play)
+            site.expect(*case.codes)
+            assert not list(play)
+        assert site.taken >= case.runs
+        assert eventually(site.take_a_step) == "healthy"
+        eventually(site.problems, lambda found: {one.code for one in found}.isdisjoint(case.codes))
+        site.assert_well()
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("faults", list(combinations_with_replacement(FAULTS, 2)), ids="+".join)
 def test_the_remedies_of_two_faults_work(tmp_path, monkeypatch, faults):
     monkeypatch.chdir(tmp_path)
-    level = ("-b", int("bad_row" in faults), "-t", 1)  # Four servers start faster than six.
-    here("init", "c", *level, "--contents", "replicated", "--times", "gc_every=off,scrub_every=off")
-    house = UpkeepCluster(made := cluster.load(tmp_path / "c"))
-
-    async def write(user: User):
-        for name in NAMES:
-            await user.write(name, name + DATA)
-
-    async def read(user: User):
-        return [await user.read(name) == name + DATA for name in NAMES]
-
-    with started(made, range(made.n)), ExitStack() as stack:
-        stack.callback(stop_upkeep, made)
-        house.do(write)
+    with site_with_files(("-b", int("bad_row" in faults), "-t", 1)) as site:  # Four servers start faster than six.
+        made = site.made
         if "bad_row" in faults:
-            house.text("compact")
+            site.house.text("compact")
         for server, fault in zip((2, 1), reversed(faults), strict=True):
             inflict(made, server, fault)
         if "bad_row" in faults and told("status", made.directory)["quorum"]:
             qunfs("fsck", made.directory, "--wait", 3)  # Damage is noticed only when it is read.
-        end = eventually(lambda: take_a_step(made))
+        end = eventually(site.take_a_step)
         assert (end == "salvaged") == (set(faults) <= {"lost_disk", "bad_database"})
+        if end == "salvaged" and site.move_to_a_new_cluster():
+            end = "files lost"
         if end == "files lost":
             assert set(faults) <= {"lost_disk", "lost_blocks"}  # With b = 0, a block has only two copies.
-        if end == "healthy":
-            assert all(house.do(read))
-            assert here("status", made.directory, "--check", "--timeout", 60)[0] == 0
+            assert site.house.do(whole_files) != NAMES
+        else:
+            site.assert_well()
