@@ -299,7 +299,12 @@ class Catalog:
         if name.lower() == LATEST:
             found = self._check_latest(_without_dumps(found, before_s, warn), before_s, warn)
         snapshot = choose(found, name, before_s)
-        if doubt := self._doubt(snapshot.listing):
+        if name.lower() == LATEST and not snapshot.listing.takers:
+            # Servers cannot vouch for the order of copies, and an intruder can forge the time that one claims.
+            newest = max((one for one in found if not one.listing.takers), key=lambda one: one.claimed_ns)
+            if newest.claimed_ns > snapshot.claimed_ns:
+                raise LocalError(f"{LATEST!r} is in doubt: {snapshot} was copied after the newer {newest}; give an id")
+        if doubt := self.doubt(snapshot.listing):
             warn(f"warning: snapshot {snapshot} {doubt}")
         if not snapshot.head.moment:
             warn(f"warning: snapshot {snapshot} is not crash-consistent, so its files may be from different times")
@@ -318,7 +323,7 @@ class Catalog:
         found = [one for one in found if not _is_late_copy(one, found)]
         listed = sorted([*(one.listing for one in found), *self.headless])
         listed = [one for one in listed if before_s is None or one.at_ns < before_s * 1e9]
-        after_ns = max((one.head.after_ns for one in found if not self._doubt(one.listing)), default=0)
+        after_ns = max((one.head.after_ns for one in found if not self.doubt(one.listing)), default=0)
         misdated = [one for one in listed if self._is_future(one) and one.at_ns < after_ns + SKEW_NS]
         if misdated:
             warn(f"warning: {counted(len(misdated), 'older snapshot')} dated in the future left out of {LATEST!r}")
@@ -331,12 +336,12 @@ class Catalog:
         # After a break-in, the good snapshots often come from a removed client too.  So a user who gives a time in the
         # past may select such a snapshot.
         has_time = before_s is not None and before_s * 1e9 <= self.now_ns
-        doubt = self._doubt(listed[-1]) if listed else None
+        doubt = self.doubt(listed[-1]) if listed else None
         if doubt and (listed[-1] in self.headless or not has_time):
             readable = [one for one in reversed(listed) if one not in self.headless]
-            trusted = [one for one in readable if not self._doubt(one)]
+            trusted = [one for one in readable if not self.doubt(one)]
             candidates = dict.fromkeys(readable[:2] + trusted[:1])
-            named = "; ".join(f"{one} ({self._doubt(one) or 'not in doubt'})" for one in candidates)
+            named = "; ".join(f"{one} ({self.doubt(one) or 'not in doubt'})" for one in candidates)
             remedy = f"give an id, such as: {named}" if named else "there is no older one"
             raise LocalError(f"{LATEST!r} is in doubt, since snapshot {listed[-1]} {doubt}; {remedy}")
         return [one for one in found if one.listing not in misdated and (not listed or one.listing <= listed[-1])]
@@ -344,7 +349,7 @@ class Catalog:
     def _is_future(self, listing: CatalogEntry) -> bool:
         return listing.at_ns > self.now_ns + SKEW_NS
 
-    def _doubt(self, listing: CatalogEntry) -> str:
+    def doubt(self, listing: CatalogEntry) -> str:
         """Return why a snapshot is too suspect to count as ``latest``, or an empty string."""
         if listing in self.headless:
             return "has lost its head block"

@@ -170,12 +170,15 @@ class _SnapshotScrubber:
             await self._enter(snapshots, foreign)
 
     async def _only_in(self, source: OldClusterGroup, own: Sequence[Snapshot]) -> list[Snapshot]:
-        """Return the snapshots to copy from another cluster, oldest first.  Report any that may be left out."""
+        """Return the snapshots to copy from another cluster, oldest first.  Report any that may be left out.
+
+        Suspect ones come before all others.  This cluster cannot tell them, and must not take one for the latest.
+        """
         done = self._scrub.done
         theirs = Catalog(source, self._survey.seal)
         found = []
         with suppress(LocalError):  # No server answers, which is reported below.
-            found = await theirs.snapshots()
+            found = sorted(await theirs.snapshots(), key=lambda one: not theirs.doubt(one.listing))
         # Up to t servers have missed a snapshot, and b may deny it.  More than b others must list it.
         if source.quorums.n - len(source.excluded) <= source.quorums.t + 2 * source.quorums.b:
             done.uncopied.append(_TOO_FEW % quoted(source.blocks.cluster.directory))

@@ -61,6 +61,20 @@ async def test_a_snapshot_that_is_copied_late_is_not_the_latest(stores):
     assert await select(stores) == own
 
 
+async def test_latest_is_refused_if_copies_have_arrived_out_of_order(stores):
+    newer = await take(stores, is_copy=True)
+    (snapshot,) = await stores.catalog().snapshots()
+    older = msgspec.structs.replace(snapshot.head, until_ns=snapshot.head.until_ns - 10**9)
+    forger = stores.forger(UPKEEP)
+    forger.blocks.enter = partial(forger.blocks.enter, is_copy=True)
+    await forger.enter([older.pack()])
+    for before_s in (None, time.time() + 60):
+        with pytest.raises(LocalError, match=newer):
+            await select(stores, "latest", before_s)
+    assert await select(stores, newer) == newer
+    assert await take(stores) == await select(stores)
+
+
 async def test_a_removed_client_casts_no_doubt_on_the_snapshot_of_another(stores):
     good = await take(stores)
     forger = stores.forger()

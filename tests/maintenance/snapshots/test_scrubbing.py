@@ -8,7 +8,7 @@ import pytest
 from qunfs import cluster
 from tests.support.clusters import started
 from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all
-from tests.support.upkeep_cluster import said_here
+from tests.support.upkeep_cluster import User, said_here
 
 pytestmark = pytest.mark.full
 
@@ -34,3 +34,19 @@ def test_snapshots_move_whole_and_none_is_silently_shortened(small: SnapshotClus
         new.do(destroy)
         new.json("snapshot restore", short, "/d")
         assert new.live() == before
+
+
+def test_a_removed_clients_snapshot_does_not_become_the_latest(small: SnapshotCluster, tmp_path: Path) -> None:
+    small.planted()
+    good = small.take()
+    small.text("client add", "intruder")
+    bad = small.take("--client", "intruder")
+    small.text("client remove", "intruder", "--yes")
+    where = cluster.create(tmp_path / "d", b=0).directory
+    said_here("contents", "enable", where, "--key", small.cluster.client_directory("client-1") / "contents.key")
+    with started(cluster.load(where), [0]) as made:
+        new = SnapshotCluster(made)
+        new.text("contents scrub", "--quick", "--from", small.cluster.directory)
+        assert set(new.listed()) == {good, bad}
+        assert good in new.text("snapshot restore", "latest", "/d", code=1)
+        assert not new.do(User.names)

@@ -130,7 +130,7 @@ def one_server_is_believed() -> None:
 @mutant("a doubtful latest is refused", READING, f"{LATEST}a_removed_clients_snapshot_must_be_chosen_explicitly")
 def latest_is_never_in_doubt() -> None:
     """A restore brings back an intruder's files."""
-    returns(catalog.Catalog._doubt, "")
+    returns(catalog.Catalog.doubt, "")
 
 
 @mutant(
