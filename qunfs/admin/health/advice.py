@@ -78,6 +78,8 @@ def _last_resort(view: ClusterView, server: int) -> Steps:
     lost = "its newest operations"
     if view.missing_disks:  # The same option also starts servers without their disks.
         lost += ", and every disk that is still not mounted"
+    if ruined := [other for other in view.unreadable if not view.may_accept_loss(other)]:
+        lost += f" (expect an error about {named('server', ruined)})"
     salvage = ", so only a dump with --salvage helps unless the disks prove to agree" if view.cluster.t else ""
     return note(f"too few servers can rebuild it{salvage}"), Step(Do.ACCEPT_LOSS, f"to give up {lost}:")
 

@@ -652,7 +652,9 @@ def lost_key(site):
 def edit_and_restart(site, old, new):
     processes.stop(site.made, [0])
     file = site.directory / "cluster.toml"
-    file.write_text("version = 2\n" + file.read_text().replace(old, new))
+    file.write_text(file.read_text().replace(old, new))
+    for record in site.directory.rglob("cluster.toml.taken"):  # As if the file had always been so.
+        record.unlink()
     start(site.made, 0)
     require_running(site.made, [0])
 

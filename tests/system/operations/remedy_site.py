@@ -109,7 +109,9 @@ class Site:
         for line in (harmless or commands)[-1:]:
             print(text)
             ended = shell(line)
-            assert ended.returncode in (0, 4), ended.stderr  # With 4, a scrub or salvage reports a faulty server.
+            is_foretold = "expect an error" in " ".join(text.split())
+            # With 4, a scrub or salvage reports a faulty server.
+            assert ended.returncode in ((0, 1, 4) if is_foretold else (0, 4)), ended.stderr
             if line.endswith("--salvage"):
                 return "salvaged"
         return None
