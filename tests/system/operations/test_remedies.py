@@ -10,11 +10,15 @@ import pytest
 
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
+from qunfs.api.own_types.installed import install
 from qunfs.base.steps import Do
 from qunfs.host import processes
 from tests.support.clusters import started
 from tests.support.commands import run_here, told
 from tests.support.programs import eventually, qunfs
+from tests.support.shelf import shelf
+from tests.support.upkeep_cluster import DATA, User
+from tests.system.operations.laptop import connected
 from tests.system.operations.remedy_cases import CASES, cut_the_power, remember_a_lie, start
 from tests.system.operations.remedy_site import NAMES, Site, whole_files, write_files
 
@@ -30,6 +34,8 @@ FAULTS = (
     "liar",
     "crashed",
     "power_cut",
+    "no_type",
+    "missed",
 )
 
 
@@ -63,6 +69,8 @@ def inflict(made, server, fault):
         late.rename(late.with_suffix(".disk"))
         late.mkdir()
         late.with_suffix(".mounted").touch()
+    if fault == "no_type":
+        shutil.rmtree(made.types_directory(server))
     if fault == "bad_row":
         damage_row(made, server)
     if fault == "bad_database":
@@ -72,10 +80,11 @@ def inflict(made, server, fault):
 
 
 @contextmanager
-def site_with_files(level):
+def site_with_files(level, *types):
     run_here("init", "c", *level, "--clients", 2, "--contents", "replicated", "--times", "gc_every=off,scrub_every=off")
     with ExitStack() as stack:
         site = Site(stack)
+        install(site.made, range(site.made.n), [], types)
         stack.enter_context(started(site.made, range(site.made.n)))
         stack.callback(run_here, "down", site.directory, "--yes")
         site.house.do(write_files)
@@ -103,19 +112,50 @@ def test_the_remedy_works(tmp_path, monkeypatch, case):
         site.assert_well()
 
 
+def use_a_spare_fault(site, laptop):
+    """If status says that one more server may fail, stop one that has had no fault, and write.  Return whether so."""
+    if not told("status", site.directory)["faults_left"]:
+        return False
+    processes.stop(site.made, [0])
+    laptop.write()
+    site.house.do(User.write, b"spare", DATA)
+    start(site.made, 0)
+    return True
+
+
+def take_a_step(site, laptop):
+    """Follow one remedy, beginning with those that have only words."""
+    made = site.made
+    codes = {one["code"] for one in told("status", site.directory)["problem_details"]}
+    lacking = [server for server in range(made.n) if not made.types_directory(server).exists()]
+    if "CLIENT_CUT_OFF" in codes and laptop.missed:
+        laptop.mend()
+    elif codes & {"TYPE_MISSING", "TYPES_DIFFER"} and lacking:
+        processes.stop(made, lacking[:1])
+        install(made, lacking[:1], [], [shelf])
+        start(made, lacking[0])
+    else:
+        return site.take_a_step()
+    return None
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("faults", list(combinations_with_replacement(FAULTS, 2)), ids="+".join)
 def test_the_remedies_of_two_faults_work(tmp_path, monkeypatch, faults):
     monkeypatch.chdir(tmp_path)
-    with site_with_files(("-b", int("bad_row" in faults), "-t", 1)) as site:  # Four servers start faster than six.
-        made = site.made
+    level = ("-b", int("bad_row" in faults), "-t", 1)  # Four servers start faster than six.
+    with site_with_files(level, shelf) as site, connected(made := site.made, "client-2") as laptop:
         if "bad_row" in faults:
             site.house.text("compact")
         for server, fault in zip((2, 1), reversed(faults), strict=True):
-            inflict(made, server, fault)
+            if fault == "missed":
+                laptop.miss(server)
+            else:
+                inflict(made, server, fault)
         if "bad_row" in faults and told("status", made.directory)["quorum"]:
             qunfs("fsck", made.directory, "--wait", 3)  # Damage is noticed only when it is read.
-        end = eventually(site.take_a_step)
+        use_a_spare_fault(site, laptop)
+        end = eventually(lambda: take_a_step(site, laptop))
         assert (end == "salvaged") == (set(faults) <= {"lost_disk", "bad_database"})
         if end == "salvaged" and site.move_to_a_new_cluster():
             end = "files lost"
@@ -124,3 +164,5 @@ def test_the_remedies_of_two_faults_work(tmp_path, monkeypatch, faults):
             assert site.house.do(whole_files) != NAMES
         else:
             site.assert_well()
+        if end == "healthy":
+            assert use_a_spare_fault(site, laptop)
