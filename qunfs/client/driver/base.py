@@ -645,7 +645,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
             f"the servers refuse the keys of client {self._principal.name}: if it was removed, use another client; "
             f"if it is new or has new keys, bring this machine its bundle, and the servers the newest {FILE_NAME}"
         )
-        for driver in {self, *self._pumps}:
+        for driver in self._pumps:
             driver.fail_waiting(why)
 
     def fail_waiting(self, why: str) -> None:

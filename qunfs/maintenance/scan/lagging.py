@@ -116,8 +116,11 @@ async def settle(core: QueryUpdate, obj: int) -> None:
         kind = OWN_TYPE
     else:
         kind = COUNTER_TYPE
-    with suppress(WrongType, Removed, OutcomeUnknown):
-        await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
+    with suppress(WrongType, Removed):
+        try:
+            await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
+        except OutcomeUnknown as unknown:  # Whether a no-op has run does not matter, but why it ended does.
+            raise unknown.refusal or unknown from None
 
 
 async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:

@@ -1,8 +1,12 @@
 """Broken ways to end an operation that cannot finish, and to say why one waits."""
 
+from contextlib import suppress
+
 from qunfs.client.driver.base import ClientNetworkDriver
+from qunfs.maintenance.scan import lagging
 from qunfs.protocol.client import loss_check, query_rule, update
 from qunfs.protocol.client.update_round import UpdateRound
+from qunfs.protocol.model.errors import OutcomeUnknown
 from tests.mutants.client._patches import always, leaves_unchanged, replace_on_quorums
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -96,3 +100,18 @@ def removed_clients_wait() -> None:
 def new_keys_count_as_revoked() -> None:
     """A mount fails while its keys are rotated."""
     leaves_unchanged(ClientNetworkDriver.take_over, "_unaware")
+
+
+@mutant(
+    "an update in doubt settles nothing",
+    "qunfs/maintenance/upkeep/reference_scan.py",
+    "tests/maintenance/scan/test_lagging.py::test_an_update_that_may_be_half_done_settles_nothing",
+)
+def doubt_settles_an_object() -> None:
+    """gc deletes the blocks of a commit that may still be established."""
+
+    async def settle(real, core, obj: int) -> None:
+        with suppress(OutcomeUnknown):
+            await real(core, obj)
+
+    wrap(lagging.settle, settle)
