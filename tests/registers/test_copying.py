@@ -384,6 +384,15 @@ def test_a_lost_only_copy_is_an_error_until_it_is_written_or_given_up(servers, d
     assert (asked(servers, one), asked(servers, other)) == ((messages.OK, record), (messages.OK, b""))
 
 
+@pytest.mark.parametrize(("note", "status"), [(b"none", messages.OK), (b"lost", messages.OUT_OF_ORDER)])
+def test_the_stored_note_on_only_copies_keeps_its_meaning(servers, note, status):
+    servers.stop(0)
+    servers.stores[0].set_note(b"registers without copies", note)
+    servers.start(0)
+    servers.run()
+    assert asked(servers, key_of(u_dissemination(0), b"x")) == (status, b"")
+
+
 def test_a_single_server_reports_deleted_registers_until_their_loss_is_accepted(tmp_path):
     servers = Servers(cluster.create(tmp_path, b=0, clients=2))
     servers.write(key := key_of(u_dissemination(0), b"x"), [0])
