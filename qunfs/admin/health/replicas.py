@@ -38,6 +38,8 @@ Answers = Sequence[Mapping[str, Any] | None]
 Row = dict[str, Any]
 """A replica's entry in ``status --json``: its status reply, plus what :meth:`ClusterStatus.rows` adds."""
 
+_REGISTERS_ANNOUNCED: Final = 19
+"""The protocol from which every replica can tell a client of registers from an idle one."""
 THIS_MACHINE: Final = "this machine"
 NOT_RUNNING: Final = "not running"
 """State of a local replica that has no process.  Any other replica that does not reply is "silent"."""
@@ -410,8 +412,20 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
     """
     for client in status.cluster.clients:
         programs = status.highest({server: one.programs_min[client.index] for server, one in status.replicas.items()})
-        if missed := [server for server, one in status.replicas.items() if one.programs_max[client.index] < programs]:
+        missed = [server for server, one in status.replicas.items() if one.programs_max[client.index] < programs]
+        if missed and not _may_use_only_registers(status, client.index, missed):
             yield client.name, mask_of(missed)
+
+
+def _may_use_only_registers(status: ClusterStatus, client: int, missed: Sequence[int]) -> bool:
+    """Return whether a client may miss these replicas only because registers are kept on the first few servers."""
+    if protocol_of(status) >= _REGISTERS_ANNOUNCED:
+        return False
+    is_voting = status.is_believed(status.those(lambda one: client in one.voting_clients))
+    is_older = status.is_believed(status.those(lambda one: client in one.older_clients))
+    may_have_old_keys = is_older and len(missed) <= status.cluster.t
+    reaches_later = status.is_believed(server for server in status.replicas.keys() - missed if server > min(missed))
+    return not (is_voting or may_have_old_keys or reaches_later)
 
 
 def usable_types(status: ClusterStatus) -> Iterator[tuple[str, list[int | None]]]:

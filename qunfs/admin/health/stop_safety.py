@@ -97,9 +97,14 @@ def require(view: ClusterView, action: Action, server: int) -> None:
 
 
 def faults_left(view: ClusterView, found: Sequence[Problem] | None = None) -> int:
-    """Return how many more servers may fail, or lose their disks, given all faults or only those in ``found``."""
-    unfit = {one.server for one in (faults(view) if found is None else found)}
-    return 0 if None in unfit else max(0, view.cluster.t - len(unfit))
+    """Return how many more servers may fail, or lose their disks, given all faults or only those in ``found``.
+
+    None may while a client misses a server, whatever t is: the servers cannot see what else that client lacks.
+    """
+    found = faults(view) if found is None else found
+    if any(one.server is None or one.code is Code.CLIENT_CUT_OFF for one in found):
+        return 0
+    return max(0, view.cluster.t - len({one.server for one in found}))
 
 
 def still_restarting(view: ClusterView, server: int) -> list[Problem]:

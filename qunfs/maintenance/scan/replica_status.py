@@ -90,7 +90,7 @@ class ReplicaStatus:
         failure = report.get("rewrite_failure")
         self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
         # Protocol 18 says only which clients are connected, and which types are installed.
-        connected = [(client, 1, _UNCOUNTED) for client in valid_items(int, report.get("clients"))]
+        connected = [(client, 0, _UNCOUNTED) for client in valid_items(int, report.get("clients"))]
         connected += valid_items(tuple[int, int, int], report.get("client_connections"))
         self.programs_min = Counter({client: max(least, min(most, 1)) for client, least, most in connected})
         """Number of each client's connections from programs that dial every replica.  Clients of registers do not.
@@ -99,6 +99,8 @@ class ReplicaStatus:
         """
         self.programs_max = Counter({client: most for client, _, most in connected})
         """The same, including all connections that have sent nothing."""
+        self.voting_clients = {client for client, least, _ in connected if least}
+        """Numbers of the clients with a connection that is surely not for registers."""
         self.older_clients = set(valid_items(int, report.get("older_clients")))
         """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
         versions = dict(valid_items(tuple[str, int], report.get("type_versions")))

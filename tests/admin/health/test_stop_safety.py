@@ -1,5 +1,6 @@
 """Servers that count as faulty because of a type that they lack, or a client that does not reach them."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -10,8 +11,10 @@ from qunfs.admin.health import collect, direct_queries
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.stop_safety import Action, describe, faults, faults_left, obstacles, still_restarting
+from qunfs.cli.rebuild import rebuild
 from qunfs.cluster import resizing
 from qunfs.host.drill_faults import Fault
+from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 from tests.support.health_views import everywhere, view_of
 
@@ -102,6 +105,44 @@ def test_a_server_is_faulty_while_a_program_does_not_reach_it(made, reports, mis
     view = view_of(made, reports)
     assert having(view, Code.CLIENT_CUT_OFF) == missed
     assert faults_left(view) == (not missed)
+
+
+OLD = {"clients": [1]}
+OLDER = {"clients": [1], "older_clients": [1]}
+
+
+@pytest.mark.parametrize(
+    ("report", "without", "is_cut_off"),
+    [
+        pytest.param(OLD, [4, 5], False, id="signed registers"),
+        pytest.param(OLD, [5], False, id="unsigned registers"),
+        pytest.param(OLDER, [4, 5], False, id="registers and an older file"),
+        pytest.param(connected(0, 1), [4, 5], False, id="registers at upgraded replicas"),
+        pytest.param(OLD, [3], True, id="not the last server"),
+        pytest.param(OLDER, [5], True, id="missed a replacement"),
+        pytest.param(connected(1, 1), [5], True, id="has sent an operation"),
+    ],
+)
+def test_a_program_that_uses_only_registers_does_not_block_the_upgrade_from_18(made, report, without, is_cut_off):
+    view = view_of(replace(made, protocol=18), everywhere(**report) | {server: {"clients": []} for server in without})
+    assert bool(obstacles(view, Action.STOP, 0)) == is_cut_off
+
+
+def test_no_fault_is_left_while_a_client_misses_a_server_whatever_t_is(tmp_path):
+    view = view_of(cluster.create(tmp_path / "c", b=0, t=2, clients=1), {3: {"clients": []}})
+    assert faults_left(view) == 0
+    assert obstacles(view, Action.STOP, 0)
+    assert not obstacles(view, Action.STOP, 3)
+
+
+@pytest.mark.parametrize(("servers", "outcome"), [("111-11", pytest.raises(LocalError)), ("1111-1", nullcontext())])
+def test_a_rebuilt_server_is_not_ready_without_the_types(made, monkeypatch, servers, outcome):
+    monkeypatch.setattr("qunfs.cli.rebuild.start", lambda *_: None)
+    monkeypatch.setattr("qunfs.cli.rebuild.run_as", lambda *_: (0, {}))
+    monkeypatch.setattr("qunfs.cli.rebuild.finished", lambda done: done)
+    monkeypatch.setattr("qunfs.cli.rebuild.collect_servers", lambda *_: with_types(made, servers))
+    with outcome:
+        rebuild(made.directory, 3)
 
 
 def test_a_client_that_shuns_servers_is_named_and_can_be_removed(made):

@@ -175,6 +175,19 @@ def test_the_dashboard_counts_faults_as_status_does(tmp_path: Path) -> None:
     evaluate(cases, tmp_path)
 
 
+def test_the_dashboard_shows_no_spare_fault_while_a_client_misses_a_server(tmp_path: Path) -> None:
+    cases = []
+    for pattern, left in (("programs.*host0", 0), ("ready.*host0", 1)):
+        story = case("", pattern, "0")
+        for series in story["input_series"]:
+            if series["series"].startswith("qunfs_replica_faults_tolerated"):
+                series["values"] = "2x9"
+        samples = [{"labels": "{}", "value": left}]
+        asked = {"expr": "sum(qunfs:further_faults_tolerated)", "eval_time": "2m", "exp_samples": samples}
+        cases.append(story | {"name": pattern, "promql_expr_test": [asked]})
+    evaluate(cases, tmp_path)
+
+
 def test_an_upgrade_may_take_a_day(tmp_path: Path) -> None:
     def story(protocol: str, alerts: str) -> dict[str, Any]:
         values = {

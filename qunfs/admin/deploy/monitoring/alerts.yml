@@ -11,6 +11,12 @@ groups:
       - record: qunfs:clock_ahead_seconds
         expr: qunfs_replica_clock_seconds - timestamp(qunfs_replica_clock_seconds)
 
+      - record: qunfs:server_missed
+        expr: >-
+          qunfs_replica_programs_max
+          < on (filesystem, client) group_left ()
+          floor(quantile by (filesystem, client) (0.5, min_over_time(qunfs_replica_programs_min[1m])))
+
       # 1 for a server that qunfs status does not count as faulty.  One that is down has no series: REPLICA_DOWN.
       - record: qunfs:server_fit
         expr: |-
@@ -29,19 +35,20 @@ groups:
                    - on (filesystem) group_left () quantile by (filesystem) (0.5, qunfs:clock_ahead_seconds)) > 600
             or (qunfs_replica_reaches == 0  # LINK_BROKEN
                 and on (filesystem, peer) label_replace(qunfs_replica_ready, "peer", "$1", "server", "(.*)"))
-            or qunfs_replica_programs_max  # CLIENT_CUT_OFF
-               < on (filesystem, client) group_left ()
-               floor(quantile by (filesystem, client) (0.5, min_over_time(qunfs_replica_programs_min[1m])))
+            or qunfs:server_missed  # CLIENT_CUT_OFF
             or (count by (filesystem, server) (qunfs_replica_has_type and on (filesystem, type) qunfs:believed_type)
                 or on (filesystem, server) 0 * qunfs_replica_ready)  # TYPE_MISSING TYPES_DIFFER
                < on (filesystem) group_left () count by (filesystem) (qunfs:believed_type))
           or 0 * qunfs_replica_ready
 
-      # Like faults_left in qunfs status, but below 0 if more servers are faulty than the cluster tolerates.
-      - record: qunfs:further_faults_tolerated
+      - record: qunfs:spare_servers
         expr: >-
           sum by (filesystem) (qunfs:server_fit)
           - max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
+
+      # Like faults_left in qunfs status, but below 0 if more servers are faulty than the cluster tolerates.
+      - record: qunfs:further_faults_tolerated
+        expr: (clamp_max(qunfs:spare_servers, 0) and on (filesystem) qunfs:server_missed) or on (filesystem) qunfs:spare_servers
 
       - alert: QunfsReplicaDown
         expr: up{job="qunfs-replicas"} == 0
