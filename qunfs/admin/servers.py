@@ -66,6 +66,7 @@ def start(
     arguments: Sequence[str],
     on_listening: Callable[[int], None],
     warn: Callable[[str], None] = log.warning,
+    on_progress: Callable[[str], None] = lambda _: None,
 ) -> list[int]:
     """Start replicas on this machine, and return those that have lost their data and are being rebuilt.
 
@@ -103,7 +104,9 @@ def start(
     lost = require_may_start_empty(cluster, empty) if 0 < len(empty) < cluster.n else []
     launch(empty)
     running = running_here(cluster)
-    if len(running) > cluster.t > 0 and disks_disagree(status_as(cluster, keys_here(cluster, None), running)):
+    if len(running) > cluster.t > 0 and disks_disagree(
+        status_as(cluster, keys_here(cluster, None), running), on_progress
+    ):
         systemd_units.stop(cluster, servers)
         salvage = Step(Do.STOP_AND_SALVAGE, "the servers' disks disagree, so save the names for a new cluster:")
         raise LocalError(text_of((salvage,), cluster.directory))

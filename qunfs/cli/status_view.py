@@ -40,6 +40,7 @@ from qunfs.base.steps import Do, Step, actions_of, note
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.contents_status import ContentsStatus
 from qunfs.cli.output import ProgressLine, as_typed, console, print_line
+from qunfs.cli.progress import rarely
 from qunfs.cli.remedies import causes, has_upkeep_exited
 from qunfs.cli.replica_view import (
     FIGURES,
@@ -88,7 +89,8 @@ class _Report(NamedTuple):
 
 def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
     """Return the cluster's state.  Wait out a short pause for a resize, as mounts do."""
-    view = collect(cluster, client, seconds, probe=probe)
+    with ProgressLine() as line:
+        view = collect(cluster, client, seconds, probe=probe, on_progress=rarely(line))
     until = time.monotonic() + _RESIZE_PAUSE_S
     while view.resize is not None and verdict(view).health is Health.DOWN and time.monotonic() < until:
         time.sleep(_RESIZE_POLL_S)

@@ -13,6 +13,7 @@ for example because it has no usable keys.
 """
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -74,15 +75,23 @@ from qunfs.protocol.model.in_flight import usual_time
 from qunfs.server.blocks.supervisor import given_up
 
 
-def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
+def collect(
+    cluster: Cluster,
+    client: str | None = None,
+    seconds: float = 0.0,
+    probe: bool = False,
+    on_progress: Callable[[str], None] = lambda _: None,
+) -> ClusterView:
     """Return all that this machine can find out about the active servers.  With ``probe``, also try to read and write.
 
     Raises LocalError if the machine has no usable keys.
     """
     try:
-        return _collect_once(cluster, client, seconds, probe)
+        view = _collect_once(cluster, client, seconds, probe)
     except Moved:  # A resize has switched to the new servers during the queries.
-        return _collect_once(load(cluster.directory), client, seconds, probe)
+        view = _collect_once(load(cluster.directory), client, seconds, probe)
+    view.disks_disagree = disks_disagree(view.status, on_progress)
+    return view
 
 
 def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: bool) -> ClusterView:
@@ -99,7 +108,6 @@ def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: b
     view = ClusterView(status, time.time(), probe=ProbeResult() if probe else None)
     view.client = cluster.client(client)
     _fill(view, view.cluster.client_tls(client), seconds, view.client.name)
-    view.disks_disagree = disks_disagree(view.status)
     if new is not None:
         view.resize = _resize_progress(view.status, new)
     return view

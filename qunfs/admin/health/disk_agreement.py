@@ -11,6 +11,7 @@ docs/internals/lost-data.md, "Disks that disagree", explains why liars and concu
 """
 
 import os
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import batched
@@ -24,35 +25,47 @@ from qunfs.protocol.model.quorum import mask_of
 lazy from qunfs.admin.health.status_queries import cluster_status, with_client
 lazy from qunfs.client.driver.client import QuClient
 lazy from qunfs.maintenance.scan.histories import TOGETHER, histories_of, is_forgotten
-lazy from qunfs.maintenance.scan.object_lists import ObjectListComparison
+lazy from qunfs.maintenance.scan.object_lists import GapSearch
 
 
-def disks_disagree(status: ClusterStatus) -> bool:
+def disks_disagree(status: ClusterStatus, on_progress: Callable[[str], None] = lambda _: None) -> bool:
     """Return whether the disks are found to disagree.  That takes a quorum, and a client that may act for root."""
     cluster = status.cluster
     path = cluster.run_directory / "disks-agreed"
-    numbers = {server: b"%d" % one.count("recovery") for server, one in status.replicas.items()}
-    agreed = [b"0"]
+    numbers = _recovery_numbers(status, status.replicas)
+    agreed = []
     with suppress(OSError):
-        agreed += read_small(path).split()
-    recovered = mask_of([server for server in numbers if numbers[server] not in agreed])
-    if cluster.t and cluster.quorums.exceeds_faulty(recovered) and (client := upkeep_client_here(cluster)):
+        agreed = read_small(path).split()
+    recovered = mask_of([server for server in numbers if numbers[server] not in (b"0", *agreed)])
+    # Disks that agreed may still disagree with one whose server was not yet back.
+    is_due = cluster.quorums.exceeds_faulty(recovered) or (recovered and 0 < len(agreed) < len(_ready(status)))
+    if cluster.t and is_due and (client := upkeep_client_here(cluster)):
         with suppress(LocalError, OSError):  # The next call tries again.
-            if not what_is_missing(cluster_status(cluster, client)):
-                if with_client(cluster, client, _is_any_forgotten):
+            status = cluster_status(cluster, client)  # This waits for replicas that have only just started.
+            if not what_is_missing(status):
+                if with_client(cluster, client, partial(_is_any_forgotten, on_progress)):
                     return True
+                numbers = _recovery_numbers(status, _ready(status))
                 make_folder(path.parent)
                 keys.replace(path, b" ".join(numbers.values()), 0o644, writer=os.urandom(4).hex())
     return False
 
 
-async def _is_any_forgotten(core: QuClient) -> bool:
+def _ready(status: ClusterStatus) -> list[int]:
+    return status.those(lambda one: one.is_ready)
+
+
+def _recovery_numbers(status: ClusterStatus, servers: Iterable[int]) -> dict[int, bytes]:
+    return {server: b"%d" % status.replicas[server].count("recovery") for server in servers}
+
+
+async def _is_any_forgotten(on_progress: Callable[[str], None], core: QuClient) -> bool:
     """Return whether too many replicas have forgotten an established version of any object."""
     quorums = core.cluster.quorums
-    unsettled: list[int] = []
-    lists = ObjectListComparison(core, quorums, lambda _: None, unsettled.append, everything=True)
-    await lists.take(lambda _: None)
-    for batch in batched(unsettled, TOGETHER, strict=False):
+    suspects: list[int] = []
+    lists = GapSearch(core, quorums, lambda text: on_progress(f"comparing the servers' disks: {text}"))
+    await lists.take(suspects.extend)
+    for batch in batched(suspects, TOGETHER, strict=False):
         ask = partial(histories_of, core, quorums, lists.answering, batch)
         if any(map(partial(is_forgotten, quorums), await ask(), await ask(), strict=True)):
             return True

@@ -96,9 +96,17 @@ def is_forgotten(quorums: QuorumSystem, earlier: Histories, later: Histories) ->
 
     ``later`` must be requested after ``earlier`` has arrived, or a concurrent update would look the same.
     """
-    witness = completing(quorums.exceeds_malevolent, sorted(earlier, key=lambda s: earlier[s].base.src, reverse=True))
-    established = ZERO_TIMESTAMP if witness is None else earlier[witness].base.src
-    return quorums.contains_repairable(mask_of([s for s, history in later.items() if history.head.src < established]))
+    bases = {server: history.base.src for server, history in earlier.items()}
+    return is_left_behind(quorums, {server: history.head.src for server, history in later.items()}, bases)
+
+
+def is_left_behind(
+    quorums: QuorumSystem, heads: Mapping[int, LogicalTimestamp], reached: Mapping[int, LogicalTimestamp]
+) -> bool:
+    """Return whether a repairable set has ``heads`` older than a version that more than b replicas have ``reached``."""
+    witness = completing(quorums.exceeds_malevolent, sorted(reached, key=reached.__getitem__, reverse=True))
+    version = ZERO_TIMESTAMP if witness is None else reached[witness]
+    return quorums.contains_repairable(mask_of([server for server in heads if heads[server] < version]))
 
 
 def newest_agreed(quorums: QuorumSystem, holders: Mapping[LogicalTimestamp, int]) -> LogicalTimestamp:

@@ -16,14 +16,14 @@ from array import array
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 import trio
 
 from qunfs.base.causes import FEW_REPLICAS
 from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
-from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, holders_of, newest_agreed
+from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, holders_of, is_left_behind, newest_agreed
 from qunfs.objects.ids import is_valid
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
@@ -160,8 +160,8 @@ class ObjectListComparison:
     ) -> None:
         """Prepare the comparison.
 
-        ``on_unsettled`` is called with each existing object, of any type, of which no quorum lists the same version.
-        With ``everything``, removed and half-created objects count as existing, unless a quorum has no record of them.
+        ``on_unsettled`` is called with each existing object of which no quorum lists the same version.  With
+        ``everything``, removed and half-created objects also count as existing, unless a quorum has no record of them.
         """
         self._on_unsettled = on_unsettled
         self._everything = everything
@@ -259,9 +259,10 @@ class ObjectListComparison:
         if is_lease_object(obj) and self._quorums.exceeds_malevolent(mask_of(list(listings))):
             self.lease_objects.append(obj)
         is_there = not self._is_unused(listings, heard) if self._everything else self._may_be_there(listings)
+        is_there = is_there and is_valid(obj)
         if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):
             self._on_unsettled(obj)
-        return is_there and is_valid(obj)
+        return is_there
 
     def _is_unused(self, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
         """Return whether a quorum has no record of an object.  A replica that is not in ``heard`` may have one."""
@@ -356,6 +357,18 @@ class ObjectListComparison:
 
         await gather(look, self.answering)
         return found
+
+
+class GapSearch(ObjectListComparison):
+    """A comparison whose :meth:`take` reports only the objects, of any type, whose newest version may be lost.
+
+    A replica that is down, lags or lies adds none, whereas it makes most objects unsettled.
+    """
+
+    @override
+    def _weigh(self, obj: int, listings: dict[int, Listed], heard: Sequence[int]) -> bool:
+        heads = {server: listings[server].lt if server in listings else ZERO_TIMESTAMP for server in heard}
+        return is_left_behind(self._quorums, heads, heads)
 
 
 class NamespaceIds(NamedTuple):

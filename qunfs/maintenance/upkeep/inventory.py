@@ -16,7 +16,6 @@ from typing import Final
 from qunfs.client.blocks import tree
 from qunfs.maintenance.scan.namespace_database import ScanDatabase
 from qunfs.net.blocks.names import HOLE
-from qunfs.objects.ids import is_valid
 
 _SCHEMA: Final = """
 CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID;
@@ -58,9 +57,8 @@ class BlockInventory(ScanDatabase):
         self._db.execute("DELETE FROM listed WHERE id IN (SELECT id FROM local)")
 
     def take_unsettled(self, obj: int) -> None:
-        """Record an object whose last update may be half done, if it is a file or directory."""
-        if is_valid(obj):
-            self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?)", (obj,))
+        """Record an object whose last update may be half done."""
+        self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?)", (obj,))
 
     def take_blocks(self, names: Iterable[bytes], depth: int, parent: bytes) -> None:
         self.take_named([(depth, name) for name in names], parent, depth + 1)

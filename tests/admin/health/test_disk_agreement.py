@@ -40,13 +40,26 @@ def test_disks_are_compared_until_they_agree_and_again_after_more_than_t_new_cra
     made = cluster.create(tmp_path / "c", clients=1)
     compare = Mock(side_effect=[True, LocalError("too few replicas"), False, True])
     monkeypatch.setattr(disk_agreement, "with_client", compare)
-    monkeypatch.setattr(disk_agreement, "cluster_status", lambda *_: view_of(made).status)
 
     def outcome(*numbers):
         status = view_of(made, {server: {"recovery": number} for server, number in enumerate(numbers)}).status
+        monkeypatch.setattr(disk_agreement, "cluster_status", lambda *_: status)
         return disk_agreement.disks_disagree(status), compare.call_count
 
     assert outcome(1) == (False, 0)
     assert [outcome(1, 2) for _ in range(4)] == [(True, 1), (False, 2), (False, 3), (False, 3)]
     assert outcome(3, 2) == (False, 3)
     assert outcome(3, 2, 4) == (True, 4)
+
+
+def test_the_disk_of_a_server_that_returns_last_is_compared_too(tmp_path, monkeypatch):
+    made = cluster.create(tmp_path / "c", clients=1)
+    monkeypatch.setattr(disk_agreement, "with_client", Mock(side_effect=[False, True]))
+    monkeypatch.setattr(disk_agreement, "cluster_status", lambda *_: without_one)
+    reports = {server: {"recovery": server + 1} for server in range(6)}
+    without_one = view_of(made, reports | {5: {"recovery": 6, "stage": "asking"}}).status
+    starting = view_of(made, {server: one | {"stage": "asking"} for server, one in reports.items()}).status
+    assert not disk_agreement.disks_disagree(starting)
+    assert (made.run_directory / "disks-agreed").exists()
+    assert not disk_agreement.disks_disagree(without_one)
+    assert disk_agreement.disks_disagree(view_of(made, reports).status)

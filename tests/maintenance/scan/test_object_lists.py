@@ -5,7 +5,7 @@ import trio
 import trio.testing
 
 from qunfs.maintenance.scan import object_lists
-from qunfs.maintenance.scan.object_lists import ObjectListComparison
+from qunfs.maintenance.scan.object_lists import GapSearch, ObjectListComparison
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp
@@ -90,6 +90,20 @@ async def test_objects_on_which_no_quorum_agrees_are_told_of(bench: CheckedNames
     unsettled: list[int] = []
     await ObjectListComparison(bench.replicas, QUORUMS, lambda _: None, unsettled.append).take(lambda _: None)
     assert unsettled == [tree["g"]]
+
+
+@pytest.mark.parametrize(
+    ("times", "is_suspect"),
+    [((9, 9, 9, 9, 0, 0), False), ((1, 1, 1, 1, 0, 9), False), ((9, 9, 9, 0, 0, 0), True), ((1, 2, 3, 4, 5, 6), True)],
+    ids=["one lags, one hides", "one lags, one is ahead", "three lack it", "six moments"],
+)
+async def test_only_a_gap_is_worth_a_query(bench: CheckedNamespace, times: tuple[int, ...], is_suspect: bool) -> None:
+    for server, time in enumerate(times):
+        listed = [Listed(7, LogicalTimestamp(time, 0, 1, bytes(32)), False)] if time else []
+        bench.replicas.told[server] = lambda *_, listed=listed: answered(*listed)
+    suspects: list[int] = []
+    await GapSearch(bench.replicas, QUORUMS, lambda _: None).take(suspects.extend)
+    assert suspects == [7] * is_suspect
 
 
 def endless(question: ListObjects, _: ListObjectsReply) -> ListObjectsReply:
