@@ -28,7 +28,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, DIRECTORY_TYPE, RESERVED_MAX, ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import LocalError, NoSpace
+from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, Unrepairable
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.quorum import mask_of
 
@@ -52,7 +52,13 @@ async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Pr
         if cluster.replicates_contents:
             nursery.start_soon(blocks)
         async with open_client(cluster, client.name, REGISTRY, view=View.REPLICAS, follows=False) as core:
-            result.failure = await probe_names(core, client, seconds)
+            try:
+                result.failure = await probe_names(core, client, seconds)
+            except (Unrepairable, OutcomeUnknown) as error:
+                cause = error.refusal if isinstance(error, OutcomeUnknown) else error
+                if not isinstance(cause, Unrepairable):
+                    raise
+                result.failure = str(cause)
             if result.failure:
                 require_admitted(cluster, core.why_unreached())
             result.liars = {finding.server for finding in core.findings() if finding.proof}
