@@ -3,6 +3,9 @@
 An open does that for one file.  But until it is done for all, other clients see old attributes, and every stat(2) here
 has to read a header.  So a mount or NFS server goes through a folder that is *in doubt* (power_cuts.py) in the
 background.
+
+The doubt ends when that pass has committed all files that differ, flagged those that have survived a power cut as
+synced, and found none unusable.
 """
 
 import logging
