@@ -7,6 +7,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from itertools import combinations
+from math import comb
+from random import Random
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -24,10 +26,20 @@ if TYPE_CHECKING:
 
 Offers = Mapping[int, Sequence[Offer]]
 """One disk's offers by object."""
+SETS_MAX = 500
+"""Up to b = 2, that is every set of one size.  With b = 5 there are millions."""
+
+
+def sets_of(servers: Sequence[int], size: int) -> list[tuple[int, ...]]:
+    """Return the sets of so many servers, or a sample if there are too many."""
+    if comb(len(servers), size) <= SETS_MAX:
+        return list(combinations(servers, size))
+    chance = Random(size)
+    return [tuple(sorted(chance.sample(servers, size))) for _ in range(SETS_MAX)]
 
 
 def check_salvage(world: World, stores: Mapping[int, Sequence[VersionStore]] | None = None) -> int:
-    """Salvage from every r+b servers and from all, and return how many of these sets were current.  Raises Violation.
+    """Salvage from sets of r+b servers and from all, and return how many of these sets were current.  Raises Violation.
 
     ``stores`` maps each server to all its disks, by default the ones in use.  Only what they have committed is read,
     and they are not changed.  The quorums must be a threshold.
@@ -38,7 +50,7 @@ def check_salvage(world: World, stores: Mapping[int, Sequence[VersionStore]] | N
     checked = 0
     read = {server: [_read(world, store) for store in disks] for server, disks in stores.items()}
     forged = _forgeries(world)
-    for servers in dict.fromkeys([*combinations(sorted(read), quorums.r + quorums.b), tuple(sorted(read))]):
+    for servers in dict.fromkeys([*sets_of(sorted(read), quorums.r + quorums.b), tuple(sorted(read))]):
         origins = [(Disk(server, server), origin) for server in servers for origin, _ in read[server]]
         offers = [offered for server in servers for _, offered in read[server]]
         disks = list(zip(dated(quorums, origins), offers, strict=True))
@@ -64,7 +76,7 @@ def _check_fewer(world: World, read: Mapping[int, Sequence[tuple[StoreOrigin, Of
     """Where nobody lies, any disks that meet every quorum must hold everything, though perhaps more than that."""
     quorums = world.quorums
     for count in range(quorums.n - quorums.q + 1, quorums.r + quorums.b):
-        for servers in combinations(sorted(read), count):
+        for servers in sets_of(sorted(read), count):
             disks = dated(quorums, [(Disk(s, s), origin) for s in read for origin, _ in read[s]])
             offers = [offered for server in read for _, offered in read[server]]
             some = [(disk, offered) for disk, offered in zip(disks, offers, strict=True) if disk.owner in servers]
