@@ -38,6 +38,7 @@ def verdicts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 @pytest.mark.full
+@pytest.mark.timeout(5400)  # The first case waits for all mutants, each of which has its own limits.
 @pytest.mark.parametrize("name", QUICK)
 def test_killed(verdicts: dict[str, dict[str, object]], name: str) -> None:
     verdict = verdicts[name]
