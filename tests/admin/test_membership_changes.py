@@ -105,9 +105,8 @@ async def test_only_who_is_concerned_loses_connections(six: Cluster) -> None:
         with trio.fail_after(30):
             while goes._connections:  # noqa: ASYNC110 - the client tells nobody
                 await trio.sleep(0.05)
-        with trio.move_on_after(1) as waited:
+        with trio.fail_after(60), pytest.raises(KeysRefused):
             await goes.update(increment_of(1 << 33))
-        assert waited.cancelled_caught
         assert len(goes.unreached()) == six.n
         assert stays._connections == kept
 
