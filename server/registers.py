@@ -13,6 +13,7 @@ from typing import Final
 
 from qunfs.base import lookups
 from qunfs.base.paths import sync_directory
+from qunfs.base.trees import remove_tree
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import OWN_PREFIXES, RegisterRights
 from qunfs.cluster.signatures import ClientSignatures
@@ -221,7 +222,7 @@ class RegisterService:
     def set_aside(self, now: float) -> None:
         """Move damaged files to a subdirectory, in place of earlier ones.  The loss must be on record, durably."""
         self._close_files()
-        shutil.rmtree(self._directory / "old1", ignore_errors=True)  # Otherwise a failing disk would fill up with them.
+        remove_tree(self._directory / "old1", ignore_errors=True)  # Otherwise a failing disk would fill up with them.
         try:
             log.warning("the damaged registers are now in %s: check the disk", set_aside(self._directory))
         except StorageError as error:

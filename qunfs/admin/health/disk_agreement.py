@@ -17,15 +17,15 @@ from functools import partial
 from itertools import batched
 
 from qunfs.admin.health.replicas import ClusterStatus, what_is_missing
+from qunfs.admin.health.status_queries import cluster_status, with_client
 from qunfs.base.paths import make_folder, read_small
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import keys
+from qunfs.maintenance.scan.histories import TOGETHER, histories_of, is_forgotten
+from qunfs.maintenance.scan.object_lists import GapSearch
 from qunfs.maintenance.upkeep.schedule import upkeep_client_here
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
-lazy from qunfs.admin.health.status_queries import cluster_status, with_client
-lazy from qunfs.client.driver.client import QuClient
-lazy from qunfs.maintenance.scan.histories import TOGETHER, histories_of, is_forgotten
-lazy from qunfs.maintenance.scan.object_lists import GapSearch
 
 
 def disks_disagree(status: ClusterStatus, on_progress: Callable[[str], None] = lambda _: None) -> bool:
