@@ -138,6 +138,15 @@ def test_the_number_is_flushed_only_if_it_has_changed(tmp_path, monkeypatch):
     assert flushed == ["journal.last"]
 
 
+def test_a_record_costs_one_write_call(tmp_path, monkeypatch):
+    written = []
+    pwrite = os.pwrite
+    with opened(tmp_path) as rows:
+        monkeypatch.setattr(os, "pwrite", lambda *arguments: written.append(arguments) or pwrite(*arguments))
+        assert rows.append(b"one", 0)
+        assert len(written) == 1
+
+
 def test_a_replica_remembers_that_it_has_accepted_the_loss(tmp_path):
     store = open_store(tmp_path, {})
     store.set_history(7, history_of(ZERO, barrier_at(1, 7)))
