@@ -6,6 +6,7 @@ import errno
 import fcntl
 import os
 import signal
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -37,14 +38,6 @@ def states(pid):
         with contextlib.suppress(OSError):
             found.add(stat.read_text().rpartition(")")[2].split()[0])
     return found
-
-
-def sockets(pid):
-    found = set()
-    for fd in Path(f"/proc/{pid}/fd").iterdir():
-        with contextlib.suppress(OSError):
-            found.add(str(fd.readlink()))
-    return {name for name in found if name.startswith("socket")}
 
 
 def lock_new_file(path):
@@ -81,9 +74,9 @@ def test_it_ends_and_frees_its_programs(machines, has_read_the_request):
         stack.enter_context(machines.without_block_servers())
         with stopped(notifier):
             eventually(lambda: states(notifier) == {"T"})
-            before = sockets(pid)
+            before = unread_bytes(notifier)
             locking = pool.submit(fcntl.flock, fd, fcntl.LOCK_EX)
-            eventually(lambda: is_waiting_for_notifier(pid, before))
+            eventually(lambda: unread_bytes(notifier) > before)
             if not has_read_the_request:
                 os.kill(pid, signal.SIGSTOP)
                 eventually(lambda: states(pid) == {"T"})
@@ -99,9 +92,10 @@ def test_it_ends_and_frees_its_programs(machines, has_read_the_request):
             os.close(fd)
 
 
-def is_waiting_for_notifier(pid, before):
-    unix = {f"socket:[{row.split()[6]}]" for row in Path("/proc/net/unix").read_text().splitlines()[1:]}
-    return len((sockets(pid) - before) & unix) == 1
+def unread_bytes(pid):
+    """Return the number of bytes that wait in a process's Unix sockets."""
+    rows = subprocess.check_output(["ss", "-Hxp"], text=True).splitlines()
+    return sum(int(row.split()[2]) for row in rows if f"pid={pid}," in row)
 
 
 def test_it_outlives_its_notifier_but_not_the_other_way_round(machines):

@@ -138,7 +138,7 @@ def notifier_of(top):
 
 
 def notifier_writes(top):
-    """Return the number of write calls of a mount's notifier process, which makes two or three per notification."""
+    """Return the number of write calls of a mount's notifier process, which makes two per notification."""
     return int((notifier_of(top) / "io").read_text().partition("syscw:")[2].split()[0])
 
 
@@ -168,7 +168,7 @@ def test_an_append_through_the_pages_costs_at_most_one_notification(patient, pat
         before = notifier_writes(patient)
         for piece in pieces:
             file.write(piece)
-        assert (notifier_writes(patient) - before) // 3 in range(100 * each - 1, 100 * each + 10)
+        assert (notifier_writes(patient) - before) // 2 in range(100 * each - 1, 100 * each + 10)
     assert paths[1].read_bytes() == OLD + padding + b"".join(pieces)
 
 
