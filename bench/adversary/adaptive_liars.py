@@ -16,7 +16,6 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.messages import (
     QUEUE_UP,
     Culled,
-    Enqueue,
     QueryReply,
     Reply,
     SignedHistory,
@@ -159,13 +158,11 @@ class AlternatingTactics(AdaptiveLiar):
 class EarlyCalls(AdaptiveLiar):
     """A replica that sends every update to the queue with a false ticket, and calls every waiter at once."""
 
-    def _enqueue(
-        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
-    ) -> None:
-        if self._lying and message.hold_ms:
-            self._contention.queue.to_call.append(Waiter(origin, origin.principal, number, message, tickets))
+    def _enqueue(self, waiter: Waiter[Origin], now: float) -> None:
+        if self._lying and waiter.request.hold_ms:
+            self._contention.queue.to_call.append(waiter)
         else:
-            super()._enqueue(origin, number, message, now, tickets)
+            super()._enqueue(waiter, now)
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as the others
         if isinstance(reply, QueryReply):  # A call claims that many waiters were served first.
@@ -178,11 +175,9 @@ class EarlyCalls(AdaptiveLiar):
 class NoCalls(EarlyCalls):
     """A replica that sends every update to the queue with a false ticket, and never calls a waiter."""
 
-    def _enqueue(
-        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
-    ) -> None:
+    def _enqueue(self, waiter: Waiter[Origin], now: float) -> None:
         if not self._lying:
-            super()._enqueue(origin, number, message, now, tickets)
+            super()._enqueue(waiter, now)
 
 
 class Trickles(AdaptiveLiar):

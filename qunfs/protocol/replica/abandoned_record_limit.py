@@ -86,9 +86,9 @@ class AbandonedRecordLimit:
         for place, view in enumerate(request.views):
             obj = view.obj
             if own[place] == ZERO_HISTORY:
-                if not self._fills(obj, changes.get(obj)) and not self._is_used(view):
+                if not self.fills(obj, changes.get(obj)) and not self._is_used(view):
                     abandoned.append(obj)
-            elif obj in self._charged and self._fills(obj, changes.get(obj)):
+            elif obj in self._charged and self.fills(obj, changes.get(obj)):
                 self.refresh(wall_ns)
                 self._charge(self._charged.pop(obj), -1, wall_ns // 1_000_000)
         # An update that writes a directory entry is exempt, since its client could fill the disks anyway.
@@ -121,7 +121,7 @@ class AbandonedRecordLimit:
             (client, account.objects, (account.forgiven_at - _WARNING_MS) * 1_000_000) for client, account in accounts
         ]
 
-    def _fills(self, obj: int, changes: Overlay | None) -> bool:
+    def fills(self, obj: int, changes: Overlay | None) -> bool:
         """Return whether the method's changes create a real object with this id, even if they also remove it."""
         if changes is None:
             return False

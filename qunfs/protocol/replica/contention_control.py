@@ -13,12 +13,43 @@ from typing import Final
 
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import Candidate, ReplicaHistory
-from qunfs.protocol.model.messages import IN_TURNS, QUEUE_UP, AskTurns, ClockQuestion, QueryItem, Status, UpdateReply
+from qunfs.protocol.model.messages import (
+    IN_TURNS,
+    QUEUE_UP,
+    AskTurns,
+    ClockQuestion,
+    FollowUpResult,
+    QueryItem,
+    QueryReply,
+    QueryResult,
+    SignedHistory,
+    Status,
+    UpdateReply,
+)
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.riders import BEFORE_NAMES, object_in
 from qunfs.protocol.replica.admission import OVER_LIMIT_COST, Rights, WastedWorkLimit
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.time_slicing import Turns
+
+
+def _reasons_for_wait[OriginT](waiter: Waiter[OriginT]) -> bytes:
+    """Return what a client needs to judge whether its wait was fair, or whether to ask for turns."""
+    only_turns_delayed = waiter.met_turns and not waiter.met_others
+    return b"%s%d" % (IN_TURNS if only_turns_delayed else b"", waiter.passed)
+
+
+def reply_to_rider[OriginT](
+    rider: Waiter[OriginT], answer: bytes, record: Candidate, histories: Sequence[SignedHistory]
+) -> bytes:
+    """Tell a waiter that its offer has run in a record, after which the record's objects have these histories."""
+    home = histories[record.objects.index(rider.objects[0])]
+    other = object_in(rider.name)
+    result = FollowUpResult(other, histories[record.objects.index(other)], record.lt, Code.OK, answer)
+    call = QueryResult(Code.OK, (record.lt,), _reasons_for_wait(rider), (home,), result)
+    return QueryReply((call,)).pack(rider.number)
 
 
 class ContentionControl[OriginT]:
@@ -125,26 +156,26 @@ class ContentionControl[OriginT]:
         self.queue.to_call = []
         replies: list[tuple[OriginT, bytes]] = []
         for waiter in called:
+            has_offered = waiter.offer is not None
+            waiter.offer = None  # Its client takes this reply as the promise that the offer never runs here.
             try:
                 waiter.times = {obj: reader.store.history(obj).latest.lt.time for obj in waiter.objects}
                 waiter.time = max(waiter.times.values())
                 if not waiter.is_due_a_reply():
                     continue
-                reply = self._call_for(waiter, reader, bytes_max, now)
+                reply = self._call_for(waiter, has_offered, reader, bytes_max, now)
             except ObjectDamaged:
                 reply = UpdateReply(Status.BUSY).pack(waiter.number)
             replies.append((waiter.origin, reply))
         return replies
 
-    def _call_for(self, waiter: Waiter[OriginT], reader: Reader, bytes_max: int, now: float) -> bytes:
-        """Build a waiter's call: the present histories of its objects, and the reasons for its wait.
-
-        From the reasons, the client judges whether its wait was fair, or whether to ask for turns.
-        """
+    def _call_for(self, waiter: Waiter[OriginT], can_share: bool, reader: Reader, bytes_max: int, now: float) -> bytes:
+        """Build a waiter's call: its objects' present histories, the reasons for its wait, and the offers behind it."""
         item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
         parts = reader.answer((item,), None, bytes_max, waiter.client, now)
         has_place = waiter.hold_s != 0
-        only_turns_delayed = waiter.met_turns and not waiter.met_others
-        prefix = IN_TURNS if only_turns_delayed else b""
-        parts.set_answer(b"%s%d" % (prefix, waiter.passed) if has_place else b"")
+        answer = _reasons_for_wait(waiter)
+        if can_share and waiter.objects[0] not in self.turns.contests:  # A turn is one client's.
+            answer += BEFORE_NAMES + b"".join(self.queue.offers_behind(waiter))
+        parts.set_answer(answer if has_place else b"")
         return parts.pack(waiter.number)

@@ -235,9 +235,9 @@ def operations_race_for_good() -> None:
 def waiters_join_without_end() -> None:
     """Rivals that take the front after each call starve a client."""
 
-    def uncounted(real, self, objects):
+    def uncounted(real, self, *args):
         self._waits = 0
-        return real(self, objects)
+        return real(self, *args)
 
     wrap(Place.wait, uncounted)
 

@@ -176,7 +176,7 @@ def counters_never_count_as_abandoned() -> None:
 )
 def files_count_as_abandoned() -> None:
     """A client makes one file a second."""
-    returns(AbandonedRecordLimit._fills, False)
+    returns(AbandonedRecordLimit.fills, False)
 
 
 @mutant(
