@@ -1,8 +1,8 @@
 """Administrative operations behind the commands, with their safety checks.
 
 * ``session.py`` runs work through a temporary client.  Read it first.
-* ``servers.py`` starts this machine's processes, and ``empty_start.py`` decides whether a server may start without
-  data.  ``disk_checks.py`` refuses another server's disk.
+* ``servers.py`` finds and stops this machine's processes, and ``server_start.py`` starts its replicas.
+* ``empty_start.py`` decides whether a server may start without data.  ``disk_checks.py`` refuses another server's disk.
 * ``membership_changes.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
 * ``drill.py`` makes a server faulty for a while, if the cluster can spare it.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.

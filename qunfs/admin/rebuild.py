@@ -20,7 +20,7 @@ from qunfs.admin.health.codes import VOTES
 from qunfs.admin.health.collect import collect_servers
 from qunfs.admin.health.replicas import lack_of_registers, progress
 from qunfs.admin.health.view import ClusterView
-from qunfs.admin.servers import start
+from qunfs.admin.server_start import start
 from qunfs.base import lookups
 from qunfs.base.formatting import counted, named, quoted
 from qunfs.client.driver.client import QuClient

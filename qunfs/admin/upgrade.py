@@ -15,7 +15,8 @@ from qunfs.admin.health.direct_queries import keys_here, status_as
 from qunfs.admin.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgrading, protocol_of
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.membership_changes import require_newest_of
-from qunfs.admin.servers import of_this_machine, running_here, start
+from qunfs.admin.server_start import start
+from qunfs.admin.servers import of_this_machine, running_here
 from qunfs.base.formatting import named, quoted, size
 from qunfs.client.driver.base import REDIAL_MAX_S
 from qunfs.cluster import Cluster

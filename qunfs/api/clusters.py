@@ -5,7 +5,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal
 
-from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_here
+from qunfs.admin.server_start import has_lost_data, start
+from qunfs.admin.servers import of_this_machine, start_upkeep, stop_here
 from qunfs.api.own_types.installed import install
 from qunfs.api.own_types.object_type import ObjectType
 from qunfs.base.formatting import quoted

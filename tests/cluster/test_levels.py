@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.admin.server_groups import check_groups
-from qunfs.admin.servers import start
+from qunfs.admin.server_start import start
 from qunfs.cluster import Cluster, bundling, config_updates, create, load
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
