@@ -21,9 +21,10 @@ from qunfs.admin.health.status_queries import cluster_status, with_client
 from qunfs.base.paths import make_folder, read_small
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import keys
-from qunfs.maintenance.scan.histories import TOGETHER, histories_of, is_forgotten
+from qunfs.maintenance.scan.histories import TOGETHER, histories_of
 from qunfs.maintenance.scan.object_lists import GapSearch
 from qunfs.maintenance.upkeep.schedule import upkeep_client_here
+from qunfs.protocol.client.loss_check import is_forgotten
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 

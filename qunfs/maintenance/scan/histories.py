@@ -17,7 +17,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp,
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 TIMEOUT_S: Final = 10.0
 """Timeout for one request to a replica, after which a stopped or overloaded replica is skipped."""
@@ -89,24 +89,6 @@ def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
     """
     holders = holders_of({server: history.latest for server, history in histories.items()})
     return any(record.kind is not Kind.BARRIER and quorums.contains_quorum(mask) for record, mask in holders.items())
-
-
-def is_forgotten(quorums: QuorumSystem, earlier: Histories, later: Histories) -> bool:
-    """Return whether a repairable set is behind a version that was established, which shows that disks have lost it.
-
-    ``later`` must be requested after ``earlier`` has arrived, or a concurrent update would look the same.
-    """
-    bases = {server: history.base.src for server, history in earlier.items()}
-    return is_left_behind(quorums, {server: history.head.src for server, history in later.items()}, bases)
-
-
-def is_left_behind(
-    quorums: QuorumSystem, heads: Mapping[int, LogicalTimestamp], reached: Mapping[int, LogicalTimestamp]
-) -> bool:
-    """Return whether a repairable set has ``heads`` older than a version that more than b replicas have ``reached``."""
-    witness = completing(quorums.exceeds_malevolent, sorted(reached, key=reached.__getitem__, reverse=True))
-    version = ZERO_TIMESTAMP if witness is None else reached[witness]
-    return quorums.contains_repairable(mask_of([server for server in heads if heads[server] < version]))
 
 
 def newest_agreed(quorums: QuorumSystem, holders: Mapping[LogicalTimestamp, int]) -> LogicalTimestamp:

@@ -23,8 +23,9 @@ import trio
 from qunfs.base.causes import FEW_REPLICAS
 from qunfs.base.concurrency import gather
 from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
-from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, holders_of, is_left_behind, newest_agreed
+from qunfs.maintenance.scan.histories import TIMEOUT_S, Replicas, holders_of, newest_agreed
 from qunfs.objects.ids import is_valid
+from qunfs.protocol.client.loss_check import is_lost, newest_reached
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import is_lease_object
@@ -368,7 +369,7 @@ class GapSearch(ObjectListComparison):
     @override
     def _weigh(self, obj: int, listings: dict[int, Listed], heard: Sequence[int]) -> bool:
         heads = {server: listings[server].lt if server in listings else ZERO_TIMESTAMP for server in heard}
-        return is_left_behind(self._quorums, heads, heads)
+        return is_lost(self._quorums, newest_reached(self._quorums, heads), heads)
 
 
 class NamespaceIds(NamedTuple):

@@ -6,7 +6,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.admin.health import disk_agreement
-from qunfs.maintenance.scan.histories import is_forgotten
+from qunfs.protocol.client.loss_check import is_forgotten
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 from tests.support.health_views import view_of

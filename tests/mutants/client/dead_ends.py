@@ -48,13 +48,13 @@ def the_cache_proves_a_loss() -> None:
 @mutant("b+1 bases show what is established", LOSSES, LIAR)
 def one_base_is_enough() -> None:
     """A liar makes a correct client fail."""
-    replace(loss_check._established, lambda quorums, histories: max(one.base.src for one in histories.values()))
+    replace(loss_check.newest_reached, lambda quorums, versions: max(versions.values()))
 
 
 @mutant("a repairable set shows a loss", LOSSES, LIAR)
 def a_few_show_a_loss() -> None:
     """A liar and a server that lags make a correct client fail."""
-    replace_on_quorums("contains_repairable", lambda quorums, mask: quorums.exceeds_faulty(mask), loss_check._is_lost)
+    replace_on_quorums("contains_repairable", lambda quorums, mask: quorums.exceeds_faulty(mask), loss_check.is_lost)
 
 
 @mutant(
