@@ -16,7 +16,7 @@ import trio
 
 from qunfs.admin.lost_folders import KnownFolder, known_folders, loss_at, store_id_of
 from qunfs.base import lookups
-from qunfs.base.exception_groups import main_error
+from qunfs.base.exception_groups import ungrouped
 from qunfs.base.formatting import quoted, ways_out
 from qunfs.base.steps import text_of
 from qunfs.client.driver.client import QuClient
@@ -172,7 +172,5 @@ def _run[T](cluster: Cluster, client: str | None, work: Callable[[Registers], Aw
                 return await work(registers)
         raise LocalError(f"too few servers answer; {ways_out(cluster.directory)}")
 
-    try:
+    with ungrouped():
         return trio.run(run)
-    except BaseExceptionGroup as group:
-        raise main_error(group) from None

@@ -1,5 +1,8 @@
 """Flatten nested exception groups, and choose the one error to show to the user."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from qunfs.base.system_errors import is_expected
 
 
@@ -17,3 +20,12 @@ def main_error(error: BaseException) -> BaseException:
     """
     errors = leaves(error)
     return next((one for one in errors if not is_expected(one)), errors[0])
+
+
+@contextmanager
+def ungrouped() -> Iterator[None]:
+    """Raise the :func:`main_error` of a group in its place."""
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        raise main_error(group) from None

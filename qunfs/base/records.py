@@ -57,7 +57,7 @@ def valid_items[T](kind: type[T], items: object) -> list[T]:
 
 def save(record: object) -> bytes:
     """Return a record as one line of JSON, in ASCII and without a line end."""
-    return json.dumps(msgspec.to_builtins(record, enc_hook=_text_of)).encode()
+    return json.dumps(msgspec.to_builtins(record, enc_hook=stored_path)).encode()
 
 
 def _decoded(kind: type, value: Any) -> object:
@@ -66,8 +66,14 @@ def _decoded(kind: type, value: Any) -> object:
         return value
     if kind is not Path or not isinstance(value, str) or "\0" in value:
         raise ValueError("Expected a path")
-    return Path(os.fsdecode(value.encode(errors="surrogateescape")))
+    return Path(local_path(value))
 
 
-def _text_of(path: Path) -> str:
+def stored_path(path: Path | str) -> str:
+    """Return the text that stands for a path in a record."""
     return os.fsencode(path).decode(errors="surrogateescape")
+
+
+def local_path(stored: str) -> str:
+    """Return the path for which the text in a record stands, in this process's locale."""
+    return os.fsdecode(stored.encode(errors="surrogateescape"))

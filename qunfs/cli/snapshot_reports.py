@@ -18,7 +18,7 @@ from qunfs.cli.output import as_typed, erase_progress, print_line, print_message
 from qunfs.cli.text_layout import columns, print_wrapped, table
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
-from qunfs.maintenance.snapshots.catalog import Snapshot
+from qunfs.maintenance.snapshots.catalog import Snapshot, taken_before
 from qunfs.maintenance.snapshots.restore_result import RestorePlan, RestoreResult
 from qunfs.maintenance.snapshots.restoring import DIFFERS
 from qunfs.maintenance.snapshots.taking import WHY_INCONSISTENT, SnapshotResult
@@ -73,7 +73,7 @@ def print_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
 
 def print_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
     """Print the table of snapshots."""
-    snapshots = [one for one in found if before_s is None or one.listing.at_ns < before_s * 1e9]
+    snapshots = taken_before(found, before_s)
     if as_json:
         print(json.dumps({"snapshots": [as_object(cluster, one) for one in snapshots]}, indent=2))
         return

@@ -16,7 +16,7 @@ from typing import Any, Final
 from qunfs.base import lookups
 from qunfs.base.formatting import quoted
 from qunfs.base.paths import can_write_in, read_small
-from qunfs.base.records import load, save
+from qunfs.base.records import load, local_path, save, stored_path
 from qunfs.host import directory_tracking, lock_files, mount_daemons, mount_table, protocol_18
 from qunfs.host.fuse_checks import fusermount, require_fusermount
 from qunfs.host.lock_files import LockFile
@@ -103,7 +103,7 @@ class _Own:
 
 def write_record(cluster: Cluster, record: MountRecord) -> None:
     """Publish this process's status record.  Raises OSError."""
-    record = _converted(record, lambda path: os.fsencode(path).decode(errors="surrogateescape"))
+    record = _converted(record, stored_path)
     run = directory_tracking.now(cluster.run_directory)
     if _Own.file is not None and _Own.file.is_deleted() and lookups.is_dir(run):
         remove_record(cluster)
@@ -312,10 +312,10 @@ def detach(mountpoint: Path, *, lazy: bool = False) -> None:
 
 
 def _parsed(data: bytes) -> MountRecord:
-    return _converted(load(MountRecord, data), lambda path: os.fsdecode(path.encode(errors="surrogateescape")))
+    return _converted(load(MountRecord, data), local_path)
 
 
 def _converted(record: MountRecord, convert: Callable[[str], str]) -> MountRecord:
-    """Encode or decode a record's paths.  Their bytes are stored as UTF-8, since the reader may have another locale."""
+    """Encode or decode a record's paths, since the reader may have another locale."""
     mountpoint, contents, log = map(convert, (record.mountpoint, record.contents, record.log))
     return replace(record, mountpoint=mountpoint, contents=contents, log=log)

@@ -46,7 +46,7 @@ from qunfs.admin.health.view import (
     ResizeStage,
 )
 from qunfs.base import lookups
-from qunfs.base.exception_groups import main_error
+from qunfs.base.exception_groups import ungrouped
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.base import REDIAL_MAX_S
@@ -169,10 +169,8 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         if client is not None and cluster.client(client).may_act_for_root:
             await _check_newest_snapshot(view, seconds, client)
 
-    try:
+    with ungrouped():
         trio.run(query_all)
-    except BaseExceptionGroup as group:
-        raise main_error(group) from None
 
     view.rows = view.status.rows()
     view.mounts, killed = mounts.running_and_abandoned(cluster)

@@ -12,8 +12,7 @@ from typing import Final
 import msgpack
 import trio
 
-from qunfs.admin.health import proofs
-from qunfs.admin.health.replicas import cause_of, require_admitted
+from qunfs.admin.health import proofs, replicas
 from qunfs.admin.health.view import ProbeResult
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient, open_client
@@ -28,7 +27,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, DIRECTORY_TYPE, RESERVED_MAX, ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.call import Call
-from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, Unrepairable
+from qunfs.protocol.model.errors import LocalError, NoSpace, OutcomeUnknown, Unrepairable, cause_of
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.quorum import mask_of
 
@@ -55,12 +54,12 @@ async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Pr
             try:
                 result.failure = await probe_names(core, client, seconds)
             except (Unrepairable, OutcomeUnknown) as error:
-                cause = error.refusal if isinstance(error, OutcomeUnknown) else error
+                cause = cause_of(error)
                 if not isinstance(cause, Unrepairable):
                     raise
                 result.failure = str(cause)
             if result.failure:
-                require_admitted(cluster, core.why_unreached())
+                replicas.require_admitted(cluster, core.why_unreached())
             result.liars = {finding.server for finding in core.findings() if finding.proof}
             proofs.note(core, "status --check", core.findings())
             if not result.failure:
@@ -117,7 +116,7 @@ async def probe_blocks(cluster: Cluster, client: Client, seconds: float) -> dict
                 except OSError as error:
                     is_silent = error.errno == errno.EHOSTUNREACH
                     reason = blocks.why_unreached().get(server)
-                    faults[server] = cause_of(reason) if is_silent else str(error.strerror)
+                    faults[server] = replicas.cause_of(reason) if is_silent else str(error.strerror)
                     if error.errno == errno.EDQUOT:
                         over_quota.append(server)
                     if server not in blocks.unreached() and trio.current_time() > began + seconds:

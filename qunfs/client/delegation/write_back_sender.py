@@ -169,15 +169,11 @@ class Sender:
         cause = cause_of(error)
         if isinstance(cause, NoSpace):
             backlog.renumber()
-            self._block(cause, now)
-            return False
         if isinstance(cause, WrongClock):
             # Otherwise the error is OutcomeUnknown: this attempt was refused, but an earlier one may have run.
             has_not_run = cause is error
             self._handle_wrong_clock(call, cause, has_not_run, wall_ns)
-            self._block(cause, now)
-            return False
-        if isinstance(cause, UnknownMethod | Unrepairable):
+        if isinstance(cause, NoSpace | WrongClock | UnknownMethod | Unrepairable):
             self._block(cause, now)
             return False
         self.obstacle = None

@@ -388,12 +388,17 @@ def _without_dumps(found: Sequence[Snapshot], before_s: float | None, warn: Call
 
     Otherwise a nightly dump would replace the snapshot that a user took before an accident.
     """
-    early = [one for one in found if before_s is None or one.listing.at_ns < before_s * 1e9]
+    early = taken_before(found, before_s)
     if all(one.head.for_dump for one in early):
         return list(found)
     if early[-1].head.for_dump:
         warn(f"{LATEST!r} leaves out the snapshots of dumps, such as the newer {early[-1]}")
     return [one for one in found if not one.head.for_dump]
+
+
+def taken_before(snapshots: Sequence[Snapshot], before_s: float | None) -> list[Snapshot]:
+    """Return the snapshots from before a time, or all if that is None."""
+    return [one for one in snapshots if before_s is None or one.listing.at_ns < before_s * 1e9]
 
 
 def directory_name(snapshot: Snapshot) -> str:
@@ -408,7 +413,7 @@ def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = No
     label of a good one.
     """
     when = "" if before_s is None else f" from before {timestamp_text(int(before_s * 1e9))}"
-    among = [one for one in snapshots if before_s is None or one.listing.at_ns < before_s * 1e9]
+    among = taken_before(snapshots, before_s)
     if not among:
         remedy = f"the oldest is {snapshots[0]}" if snapshots else "take one with: qunfs snapshot take DIR"
         raise LocalError(f"there is no snapshot{when}; {remedy}")

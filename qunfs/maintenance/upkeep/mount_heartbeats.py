@@ -20,7 +20,7 @@ from msgspec import structs
 import qunfs
 from qunfs.base import records
 from qunfs.base.concurrency import gather
-from qunfs.base.exception_groups import main_error
+from qunfs.base.exception_groups import ungrouped
 from qunfs.base.records import Natural
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.registers import Registers
@@ -165,12 +165,10 @@ async def _find_place(registers: Registers, client: str, own: Heartbeat, last: i
 async def mounts_of(registers: Registers, client: str) -> list[Heartbeat]:
     """Return the unexpired records of a client's mounts.  Wait while too few servers reply."""
     slots: list[Heartbeat | Literal[False] | None] = []
-    try:
+    with ungrouped():
         while len(slots) < PLACES and None not in slots:
             places = range(len(slots), min(PLACES, 2 * len(slots) + 1))  # Double them, to need few round trips.
             slots += await gather(partial(_record_at, registers, client), places)
-    except BaseExceptionGroup as group:
-        raise main_error(group) from None
     return [structs.replace(one, suspects=plausible(one.suspects, registers.cluster.n)) for one in slots if one]
 
 
