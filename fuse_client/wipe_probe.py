@@ -9,12 +9,13 @@ import mmap
 import os
 import stat
 import sys
-import tempfile
 import threading
 from typing import Final, override
 
 import pyfuse3
 import trio
+
+from qunfs.base.trees import scratch_directory
 
 _LOCKED_AFTER_S: Final = 1.0
 """Time after which a blocked child starts no write-back.  One fix keeps the page locked until the write's reply."""
@@ -80,8 +81,8 @@ async def _serve(child: int) -> None:
 
 if __name__ == "__main__":
     served = _OneFile()
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        pyfuse3.init(served, folder, {"auto_unmount"})
+    with scratch_directory("qunfs-wipe-") as folder:
+        pyfuse3.init(served, str(folder), {"auto_unmount"})
         if not (pid := os.fork()):
             try:
                 os.closerange(3, os.sysconf("SC_OPEN_MAX"))

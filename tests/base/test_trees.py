@@ -81,6 +81,11 @@ def test_only_directories_are_made_writable(tmp_path: Path, disk: Path, monkeypa
 
 def test_no_other_code_removes_trees() -> None:
     removal = re.compile(r"""\brmtree\b|\bTemporaryDirectory\b|["'&|] ?rm -\w*r""")
-    sources = [path for top in ("qunfs", "server", "bench") for path in (native.ROOT / top).rglob("*.py")]
+    tops = ("qunfs", "server", "fuse_client", "bench")
+    sources = [path for top in tops for path in (native.ROOT / top).rglob("*.py")]
     found = {str(path.relative_to(native.ROOT)) for path in sources if removal.search(path.read_text())}
-    assert found == {"qunfs/base/trees.py", "bench/workloads/work/steps.py"}  # The latter times rm on its own files.
+    assert found == {
+        "qunfs/base/trees.py",
+        "bench/workloads/work/steps.py",  # It times rm on its own files.
+        "fuse_client/binding/hooks_library.py",  # setup.py runs it, so it cannot import qunfs.
+    }
