@@ -10,7 +10,7 @@ NO_ANSWER: Final = "no answer"
 OTHER_PEER: Final = "shows the certificate of"
 STRANGER: Final = "certificate is not in the cluster"
 KEYS_REFUSED: Final = ("alert unknown ca", "alert bad certificate", "alert certificate unknown", "alert decrypt error")
-"""OpenSSL's words for the alerts with which a peer refuses our certificate."""
+"""The alerts with which a peer refuses our certificate, as ``tls`` spells the codes in ``SSLError.reason``."""
 OTHER_PROTOCOL: Final = "speaks another protocol"
 UNKNOWN_HOST: Final = "cannot look up the name"
 NO_NAME_SERVICE: Final = "no name server replies"
