@@ -290,7 +290,7 @@ class Rival:
         queue = self.site.replicas[1]._contention.queue
         if all(waiter.client != self.number for waiter in queue._waiters):
             self.forged_tickets()
-        if len(queue._waiters) < 2 or queue.fronts[self.obj].client != self.number:
+        if len(queue._waiters) < 2 or self.obj not in queue.fronts or queue.fronts[self.obj].client != self.number:
             self._due.clear()
             return False
         return self._is_due(0, 1.0, (trips - 0.5) * self.site.round_trip)

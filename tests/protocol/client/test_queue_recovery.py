@@ -112,6 +112,11 @@ def test_a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance(seed):
     site.add(mounts, (1, mounts, 3)[seed % 3])
     site.run(2)
     rate, longest_s = site.measure(2)
+    if seed % 5 == 2:  # More mounts make more updates, so compare with as many as will be left.
+        rest = Site(seed, site.round_trip)
+        rest.add(mounts - mounts // 3, (1, mounts, 3)[seed % 3])
+        rest.run(2)
+        rate = rest.measure(2)[0]
     (pause, restart, deaths, rival, turns)[seed % 5](site)
     site.run(15)
     rate_after, longest_after_s = site.measure(3)
