@@ -16,7 +16,10 @@ SLICE_S: Final = 0.003
 _LATE_SLICE_S: Final = 0.008
 """Time limit of a step when the sweep is behind schedule.  It may then take as long as the requests before it did."""
 HURRIED_IDLE_S: Final = 1.0
-"""Idle time after which an object is pruned in a sweep that an operator has requested."""
+"""Idle time after which an object is pruned in a sweep that an operator has requested.
+
+Until then, replicas that lag may need its old versions to catch up cheaply.
+"""
 _PASSES_PER_REST: Final = 4
 _PASS_S_MIN: Final = 0.25
 _HEADERS_PER_READ: Final = 128
@@ -42,13 +45,17 @@ class VersionPruner:
         self.is_hurried = False
         self.due = 0.0
         self._began = time.monotonic()
+        self._began_ms = 0
+        """Wall-clock time at which the current pass began."""
+        self._idle_at = 0.0
+        """Time at which the last change before the current pass is ``HURRIED_IDLE_S`` old."""
         self._after: int | None = None
         """Last object id that the current pass has processed, or None between passes."""
         self._seen = self._awake = 0
         self._slice_s_max = self._ended = 0.0
 
     def hurry(self) -> None:
-        """Start an unthrottled pass, which prunes the old versions of all objects that have been idle for a second."""
+        """Start an unthrottled pass, which prunes the old versions of all objects that do not change meanwhile."""
         self.is_hurried = True
         self._after = None
         self.due = 0.0
@@ -100,7 +107,7 @@ class VersionPruner:
     def _next_slice(self) -> float:
         """Return the time at which the next slice or pass is due."""
         if self.is_hurried:
-            return 0.0 if self._after is None else self._began + HURRIED_IDLE_S
+            return 0.0 if self._after is None else self._idle_at
         part_done = 1.0 if self._after is None else self._part()
         return self._began + self._pass_s() * part_done
 
@@ -108,7 +115,9 @@ class VersionPruner:
         self._store.flush()  # Flush first, because idle times are read from the stored headers.
         counts = self._store.object_counts()
         self._awake = counts["live_objects"] + counts["dead_objects"] - counts["resting_objects"]
-        self._began = time.monotonic() if self.is_hurried else now
+        self._began = now
+        self._began_ms = time.time_ns() // 1_000_000
+        self._idle_at = self._store.changed_at + HURRIED_IDLE_S
         self._after = -1
         self._seen = 0
 
@@ -116,10 +125,7 @@ class VersionPruner:
         """Continue the pass after the object id ``after`` until the time ``end``.  The next checkpoint prunes."""
         store = self._store
         now_ms = time.time_ns() // 1_000_000
-        idle_s = self.limits.rest_after_s
-        if self.is_hurried:
-            idle_s = min(idle_s, HURRIED_IDLE_S)
-        before_ms = now_ms - int(idle_s * 1000)
+        before_ms = self._began_ms if self.is_hurried else now_ms - int(self.limits.rest_after_s * 1000)
         is_over = False
         while not is_over and time.monotonic() < end and store.about_to_rest() < _PRUNED_MAX:
             awake, last = store.awake(after, _HEADERS_PER_READ)

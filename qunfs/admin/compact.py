@@ -30,6 +30,7 @@ REAP_PASSES: Final = 3
 
 One closes the object to updates, one confirms that a quorum has done so, and one is for late replicas.
 """
+_POLL_S_MIN: Final = 0.01
 _POLL_S: Final = 0.1
 _REPLY_TIMEOUT_S: Final = 2.0
 _TIMEOUT_S_MIN: Final = 5.0
@@ -148,6 +149,7 @@ class MaintenanceRunner:
         """
         busy = set(self._remaining())
         running = list[int]()
+        turn = trio.lowlevel.ParkingLot()
         began = trio.current_time()
 
         def on_status(_: ReplicaStatus) -> None:
@@ -159,24 +161,27 @@ class MaintenanceRunner:
             await self._run_on(server, task, on_status)
             busy.remove(server)
             running.remove(server)
+            turn.unpark()
 
         quorums = self._core.cluster.quorums
         async with trio.open_nursery() as nursery:
             for server in sorted(busy):
-                while quorums.exceeds_malevolent(mask_of(running)):  # noqa: ASYNC110 - the tasks poll anyway
-                    await trio.sleep(_POLL_S)
+                while quorums.exceeds_malevolent(mask_of(running)):
+                    await turn.park()
                 running.append(server)
                 nursery.start_soon(run_on, server)
         self.left.update(dict.fromkeys(busy, _TIMED_OUT))
 
     async def _run_on(self, server: int, task: MaintenanceTask, on_status: Callable[[ReplicaStatus], None]) -> None:
         """Start a task on a replica, and poll until it is done or the replica has to be skipped."""
+        began = trio.current_time()
         try:
             first = status = await self._begin(server, task)
             while not _is_done(task, first, status):
                 _require_able(task, status)
                 on_status(status)
-                await trio.sleep(_POLL_S)
+                # Noticing the end late thus adds only a small fraction to a short task.
+                await trio.sleep(min(_POLL_S, _POLL_S_MIN + (trio.current_time() - began) / 10))
                 before = status
                 status = await self._ask(server, MaintenanceTask.NONE)
                 if status.count("uptime_s") < before.count("uptime_s"):

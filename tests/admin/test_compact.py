@@ -95,6 +95,14 @@ def test_only_one_more_than_may_lie_runs_a_task_at_a_time(task):
     assert all(later >= earlier + replicas[0].task_s for earlier, later in zip(began, began[2:], strict=False))
 
 
+@pytest.mark.parametrize("task_s", [0.02, 0.2])
+def test_short_tasks_follow_each_other_closely(task_s):
+    replicas = [Replica(task_s) for _ in range(6)]
+    assert compacted(replicas) == {}
+    turns = 3 + 3 + 5
+    assert replicas[-1].begun[-1][1] < turns * (1.1 * task_s + 0.02)
+
+
 @pytest.mark.full
 def test_an_only_replica_is_waited_for_much_longer_than_the_wait():
     assert compacted([Replica(4 * WAIT_S)]) == {}

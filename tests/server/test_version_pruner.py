@@ -8,7 +8,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.server import store as store_module
 from qunfs.server import version_pruner as sweep_module
 from qunfs.server.store import open_store
-from qunfs.server.version_pruner import SLICE_S, VersionPruner
+from qunfs.server.version_pruner import HURRIED_IDLE_S, SLICE_S, VersionPruner
 from tests.support.versions import change
 
 pytestmark = pytest.mark.pure
@@ -103,6 +103,16 @@ def test_a_hurried_pass_rests_all_but_what_changes_meanwhile(swept) -> None:
     told = swept.sweep.status()
     assert (told["sweep_passes"], told["sweep_part"], told["sweep_hurried"]) == (1, 0, False)
     assert swept.store.about_to_rest() == 0
+
+
+@pytest.mark.parametrize("idle_s", [0.0, 0.5, 5.0])
+def test_a_hurried_pass_waits_only_until_the_last_change_is_old_enough(swept, idle_s) -> None:
+    swept.run(idle_s)
+    swept.store.commit()
+    swept.sweep.hurry()
+    swept.run(max(0.0, HURRIED_IDLE_S - idle_s - 0.01))
+    assert swept.tried == []
+    assert swept.run(0.3) == len(OBJECTS)
 
 
 def test_a_shorter_time_counts_at_once(swept) -> None:

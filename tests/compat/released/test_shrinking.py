@@ -7,7 +7,6 @@ import pytest
 
 from qunfs import cluster
 from qunfs.objects.genesis import genesis_rows
-from qunfs.server import version_pruner as sweep_module
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.store import open_store
 from qunfs.server.version_pruner import VersionPruner
@@ -25,7 +24,7 @@ def needed(store):
 
 
 @pytest.mark.parametrize("kind", ["local", "replicated"])
-def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -> None:
+def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, kind) -> None:
     archive = Path(__file__).with_name("clusters-51d6617.tar.xz")
     subprocess.run(["tar", "-xpof", archive, "-C", tmp_path, f"{kind}/cluster"], check=True)
     old = cluster.load(tmp_path / kind / "cluster")
@@ -39,7 +38,6 @@ def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -
     store = open_store(old.data_directory(1), genesis)
     before = needed(store)
     size = sum(len(key) + len(value) for key, value in store.disk.scan(b""))
-    monkeypatch.setattr(sweep_module, "HURRIED_IDLE_S", 0.0)
     sweep = VersionPruner(store)
     sweep.hurry()
     while sweep.is_hurried:
