@@ -156,6 +156,10 @@ class ClusterStatus:
         server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
         return 0 if server is None else claims[server]
 
+    def programs(self, client: int) -> int:
+        """Return how many programs of a client are surely connected to a correct replica."""
+        return self.highest({server: one.programs_min[client] for server, one in self.replicas.items()})
+
     def incarnations(self) -> list[int]:
         """Return the latest incarnation of each server that at least one correct replica knows of, or else 0."""
         return [
@@ -411,7 +415,7 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
     Connections are counted, because other programs with the same keys, such as this one, may reach all replicas.
     """
     for client in status.cluster.clients:
-        programs = status.highest({server: one.programs_min[client.index] for server, one in status.replicas.items()})
+        programs = status.programs(client.index)
         missed = [server for server, one in status.replicas.items() if one.programs_max[client.index] < programs]
         if missed and not _may_use_only_registers(status, client.index, missed):
             yield client.name, mask_of(missed)

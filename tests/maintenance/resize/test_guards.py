@@ -4,7 +4,7 @@ import os
 import shutil
 import threading
 import time
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
 from dataclasses import replace
 from random import Random
 from unittest.mock import Mock
@@ -30,13 +30,13 @@ from qunfs.net.blocks.messages import PUT, QUESTION, BlockMetadata, BlockRequest
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY, resize_methods
-from qunfs.objects.ids import FIRST_COUNTER
+from qunfs.objects.ids import COUNTER_TYPE, FIRST_COUNTER
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
 from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest
-from qunfs.protocol.model.operation import SESSION_BYTES
+from qunfs.protocol.model.operation import NO_ARGUMENT, SESSION_BYTES
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.read_leases import HONOURED_S, TERM_S
@@ -451,6 +451,32 @@ def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
     back = resizing.end(old.directory, switch=False)
     reload_replicas(back, 0.0, lambda _: None)
     expect(back, "client-1")
+
+
+@pytest.mark.parametrize("programs", [0, 2])
+def test_the_last_file_comes_as_soon_as_the_connected_programs_have_moved(running, monkeypatch, programs):
+    old, new = running
+    cores = []
+    at_the_end = []
+    end = resizing.end
+
+    def ending(*arguments, **options):
+        at_the_end.extend(core.cluster.server_set for core in cores)
+        return end(*arguments, **options)
+
+    async def resize_beside_programs():
+        async with AsyncExitStack() as stack:
+            for _ in range(programs):
+                cores.append(await stack.enter_async_context(open_client(old, "client-1", REGISTRY)))
+                await cores[-1].query(Call("counter.fetch", ((FIRST_COUNTER, COUNTER_TYPE),), NO_ARGUMENT, SUPERUSER))
+            await trio.to_thread.run_sync(ResizeRun(old, lambda _: None, lambda _: None).run)
+
+    monkeypatch.setattr("qunfs.admin.resize._FOLLOWING_S", 3600.0)
+    # A real probe's connection would count as that of its program, which moves a moment later.
+    monkeypatch.setattr(ResizeProbe, "is_open", lambda _: (old.resize_directory / "opened").exists())
+    monkeypatch.setattr(resizing, "end", ending)
+    trio.run(resize_beside_programs)
+    assert at_the_end == [new.server_set] * programs
 
 
 def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running, monkeypatch):
