@@ -2,9 +2,12 @@
 
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
+from queue import Empty, SimpleQueue
+from typing import Self
 
 import trio
 
@@ -14,14 +17,13 @@ from qunfs.bench.harness.metered_service import MeteredService, Task, open_bench
 from qunfs.bench.system import System
 from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark_trace
-from qunfs.bench.workloads.postmark.postmark import STEP_SECONDS, TENTHS, Phase, Progress, Result
+from qunfs.bench.workloads.postmark.postmark import STEP_SECONDS, Phase, Progress, Result
 from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
-from qunfs.host.processes import POLL_SECONDS
 from qunfs.objects.ids import ROOT
 
 
 class PostmarkReplay:
-    """A replay of PostMark's metadata operations, without file contents.
+    """A replay of PostMark's metadata operations, without file contents.  Use it as a context manager.
 
     The client has its own thread, because the demo's signal handlers raise exceptions, which must not land in trio.
     """
@@ -30,16 +32,24 @@ class PostmarkReplay:
         self._task = Task(str(system.cluster.directory), system.clients[0], "postmark")
         self._files = files
         self._transactions = transactions
-        self._progress = Progress(Phase.START, 0, None, 0.0)
+        self._orders = SimpleQueue[bool]()
+        """True for each round that is wanted, and False at the end."""
+        self._results = SimpleQueue[Result]()
+        self._pool = ThreadPoolExecutor(1)
         self._statistics: dict[str, float] = {}
         self._waiting: str | None = None
-        self._stopping = self._paused = False
+        self._stopping = False
         self.suspects: list[Suspect] = []
-        """The client's evidence against servers at the end of the run, in the form that mounts publish."""
+        """The client's evidence against servers at the end of the last round, in the form that mounts publish."""
 
-    def pause(self, paused: bool) -> None:
-        """Stop or resume the operations.  The client keeps running, so that it can reconnect."""
-        self._paused = paused
+    def __enter__(self) -> Self:
+        self._running = self._pool.submit(trio.run, self._serve)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopping = True
+        self._orders.put(False)
+        self._pool.shutdown()
 
     def statistics(self) -> dict[str, float]:
         """Return the client's latest counters."""
@@ -50,27 +60,23 @@ class PostmarkReplay:
         return self._waiting
 
     def run(self, on_progress: Callable[[Progress], None]) -> Result:
-        """Run all phases, calling ``on_progress`` several times a second.  Raise LocalError if an operation fails."""
-        with ThreadPoolExecutor(1) as pool:
-            try:
-                running = pool.submit(trio.run, self._run)
-                while wait([running], STEP_SECONDS / 4).not_done:
-                    on_progress(self._progress)
-                on_progress(self._progress)
-                return running.result()
-            except BaseExceptionGroup as group:
-                raise main_error(group) from None
-            finally:
-                self._stopping = True
+        """Run one round, calling ``on_progress`` several times a second.  Raise LocalError if an operation fails."""
+        self._orders.put(True)
+        while not self._running.done():
+            on_progress(Progress(Phase.TRANSACTIONS, 0, None, 0.0))
+            with suppress(Empty):
+                return self._results.get(timeout=STEP_SECONDS)
+        raise main_error(self._running.exception() or InterruptedError())
 
-    async def _run(self) -> Result:
+    async def _serve(self) -> None:
+        """Run the rounds with one client, which thus remembers the liars."""
         async with open_bench(self._task) as bench, trio.open_nursery() as nursery:
             nursery.start_soon(self._publish, bench)
-            result = await self._replay(bench)
-            self._statistics = dict(bench.core.statistics())
-            self.suspects = list(map(as_suspect, bench.core.findings()))
+            while await trio.to_thread.run_sync(self._orders.get, abandon_on_cancel=True):
+                result = await self._replay(bench)
+                self.suspects = list(map(as_suspect, bench.core.findings()))
+                self._results.put(result)
             nursery.cancel_scope.cancel()
-        return result
 
     async def _publish(self, bench: MeteredService) -> None:
         """Copy the client's counters periodically for the main thread.  Raise InterruptedError when asked to stop."""
@@ -85,17 +91,9 @@ class PostmarkReplay:
         replayer = PostmarkReplayer(bench, ROOT)
         errors = []
         seconds = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
-        tenths = 0
         for phase, group in groupby(postmark_trace.actions(self._files, self._transactions), attrgetter("phase")):
             began = time.monotonic()
-            for number, action in enumerate(group):
-                share = number / self._files if phase is Phase.CREATION else None
-                if action.transaction is not None:
-                    share = action.transaction / self._transactions
-                    tenths = 1 + int(share * TENTHS)
-                self._progress = Progress(phase, tenths, share, time.monotonic() - began)
-                while self._paused:  # noqa: ASYNC110 - another thread sets it
-                    await trio.sleep(POLL_SECONDS)
+            for action in group:
                 size = await replayer.do(action)
                 if action.kind is ActionKind.READ and size != action.size:
                     errors.append(f"file {action.name} has {size} bytes instead of {action.size}")
@@ -105,7 +103,6 @@ class PostmarkReplay:
         errors += [
             f"file {entry.name.decode()} is left" for entry in listing.entries if entry.name not in (b".", b"..")
         ]
-        self._progress = Progress(Phase.REPORT, tenths, None, 0.0)
         creation_s, transactions_s, deletion_s = seconds.values()
         return Result(
             self._files, self._transactions, replayer.counts(), creation_s, transactions_s, deletion_s, tuple(errors)

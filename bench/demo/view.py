@@ -8,22 +8,17 @@ from typing import Any, Final, Self
 
 from rich.console import Console, Group
 from rich.live import Live
-from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn
 from rich.text import Text
 
 from qunfs.base.formatting import counted, named
-from qunfs.bench.demo.faults import FaultEvent
-from qunfs.bench.workloads.postmark.postmark import Phase
-from qunfs.bench.workloads.postmark.postmark import Progress as PostmarkProgress
 
 _WIDTH: Final = 79
 _LABEL_WIDTH: Final = 22
 
-PHASES: Final = (Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION)
 MARKS: Final = {
     "correct": ("●", "green"),
     "killed": ("✗", "red"),
-    "starting": ("◌", "yellow"),
     "lying": ("☻", "magenta"),
 }
 
@@ -31,26 +26,24 @@ MARKS: Final = {
 class DemoDisplay:
     """The demo's live progress display.  As a context manager, it restores the terminal however the run ends."""
 
-    def __init__(self, console: Console, transactions: int) -> None:
+    def __init__(self, console: Console, b: int) -> None:
         self._console = console
-        self._transactions = transactions
         self._bars = Progress(
-            TextColumn("  {task.description:<13}"),
-            BarColumn(40),
+            TextColumn("  {task.description:<19}"),
+            BarColumn(30),
             TaskProgressColumn(),
             TextColumn("{task.fields[note]}"),
-            TimeElapsedColumn(),
             console=console,
         )
-        self._tasks = {phase: self._bars.add_task(phase, total=1.0, start=False, note="") for phase in PHASES}
+        self._tasks = [self._bars.add_task(label, total=1.0, note="") for label in _stage_labels(b)]
         self._events: list[Text] = []
         self._servers = Text()
         self._waiting: list[Text] = []
-        self._live = Live(self._render(), console=console, refresh_per_second=5, transient=False)
-        self._plain = ""
-        self._phase = Phase.START
+        self._live = Live(get_renderable=self._render, console=console, refresh_per_second=5, transient=False)
+        self._began = 0.0
 
     def __enter__(self) -> Self:
+        self._began = time.monotonic()
         if self._console.is_terminal:
             self._live.start()
         return self
@@ -65,68 +58,39 @@ class DemoDisplay:
         """Print the current setup or teardown step."""
         self._console.print(f"{text} ...")
 
-    def event(self, event: FaultEvent) -> None:
+    def event(self, text: str) -> None:
         """Show a fault."""
-        line = Text(f"  {_clock(event.seconds)}  {event.text}", style="bold")
+        line = Text(f"  {time.monotonic() - self._began:4.1f} s  {text}", style="bold")
         self._events.append(line)
         if not self._console.is_terminal:
             self._console.print(line)
 
-    def progress(self, at: PostmarkProgress, doing: Mapping[int, str], waiting: str | None) -> None:
-        """Show PostMark's progress, the state of each server, and what stalled operations are waiting for."""
-        self._update_bars(at)
-        self._servers = Text("  servers      ")
-        for server, state in doing.items():
-            mark, colour = MARKS[state]
-            self._servers.append(f" {server} {mark} ", style=colour)
-        self._waiting = [Text(f"  operations wait: {waiting}", style="red")] if waiting else []
-        if self._console.is_terminal:
-            self._live.update(self._render())
-            return
-        plain = f"  PostMark: {at.phase}" + (f", {at.tenths} of 10" if at.phase is Phase.TRANSACTIONS else "")
-        if plain != self._plain and at.phase in PHASES:
-            self._console.print(plain)
-            self._plain = plain
+    def stage(self, number: int, share: float, rate: float) -> None:
+        """Show the completed fraction of a stage, and its transactions per second."""
+        self._bars.update(self._tasks[number], completed=min(share, 1.0), note=f"{rate:,.0f}/s")
 
-    def _update_bars(self, at: PostmarkProgress) -> None:
-        """Update the progress bars.  The bars of finished phases are filled and their timers stopped."""
-        order = list(Phase)
-        for phase, task in self._tasks.items():
-            if order.index(phase) < order.index(at.phase):
-                self._bars.update(task, completed=1.0, visible=True)
-                self._bars.stop_task(task)
-        if at.phase not in self._tasks:
-            return
-        task = self._tasks[at.phase]
-        if at.phase is not self._phase:
-            self._bars.start_task(task)
-            self._phase = at.phase
-        note = ""
-        if at.phase is Phase.TRANSACTIONS and at.share and at.seconds > 1:
-            note = f"{at.share * self._transactions / at.seconds:,.0f}/s"
-        self._bars.update(task, completed=at.share or 0.0, note=note)
+    def servers(self, doing: Mapping[int, str], waiting: str | None) -> None:
+        """Show the state of each server, and what stalled operations are waiting for."""
+        marks = [(f" {server} {MARKS[state][0]} ", MARKS[state][1]) for server, state in doing.items()]
+        self._servers = Text.assemble("  servers            ", *marks)
+        self._waiting = [Text(f"  operations wait: {waiting}", style="red")] if waiting else []
 
     def _render(self) -> Group:
         return Group(self._bars, self._servers, *self._waiting, *self._events)
 
 
-def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str, Any]], lies: int = 0) -> str:
+def summary(b: int, rates: Sequence[float], proofs: Sequence[Mapping[str, Any]], lies: int = 0) -> str:
     """Return the final table of a run that passed its checks.
 
     ``rates`` has each stage's transactions per second, and ``proofs`` is the client's evidence of wrong answers.
     ``lies`` is the liars' own count of their false replies.
     """
-    rows = []
-    healthy = rates[0]
-    labels = ("all servers healthy", f"{counted(b, 'server')} dead", f"{counted(b, 'server')} lying")
-    for stage, rate in enumerate(rates):
-        if not rate:
-            rows.append((labels[stage], "too short to time; give more --transactions"))
-            continue
+    rows: list[tuple[str, str]] = []
+    for label, rate in zip(_stage_labels(b), rates, strict=True):
         speed = f"{rate:,.0f} transactions/s"
-        if stage and healthy:
-            speed += f", {rate / healthy:.0%} of the healthy speed"
-        rows.append((labels[stage], speed))
+        if rows:
+            speed += f", {rate / rates[0]:.0%} of the healthy speed"
+        rows.append((label, speed))
     if lies:
         rows.append(("false replies", f"{lies:,}, all outvoted"))
     if proofs:
@@ -136,7 +100,7 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
         label = "liars caught" if len(proofs) > 1 else "liar caught"
         rows.append((label, f"{how}; the client then used the others"))
     elif b:
-        rows.append(("no liar caught", "the client saw no proof; give more --transactions"))
+        rows.append(("no liar caught", "the client saw no proof in time; give more --files"))
     rows.append(("result checked", "PostMark's counts are right and it left no file behind"))
     indent = " " * _LABEL_WIDTH
     return "\n".join(
@@ -145,5 +109,6 @@ def summary(b: int, rates: Sequence[float | None], proofs: Sequence[Mapping[str,
     )
 
 
-def _clock(seconds: float) -> str:
-    return time.strftime("%M:%S", time.gmtime(seconds))
+def _stage_labels(b: int) -> list[str]:
+    faults = [f"{counted(b, 'server')} dead", f"{counted(b, 'server')} lying"] if b else []
+    return ["all servers healthy", *faults]

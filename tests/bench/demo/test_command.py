@@ -1,9 +1,13 @@
 """The demo runs with or without a mount, and speeds from uncompiled code are labelled."""
 
+import math
 import os
 import re
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -69,12 +73,39 @@ def test_the_client_catches_the_liar_and_the_table_comes_last(mounted, monkeypat
 
 
 @pytest.mark.quick
+@pytest.mark.parametrize(
+    ("round_s", "transactions_max", "rounds"), [(0.125, 9999, 8), (0.5, 9999, 2), (4.0, 9999, 1), (0.125, 40, 2)]
+)
+def test_a_stage_ends_in_time_even_if_the_liar_goes_unnoticed(monkeypatch, tmp_path, round_s, transactions_max, rounds):
+    counts = postmark.Counts(1, 1, 1, 1)
+    steps = []
+
+    def run_round(_):
+        steps.append("round")
+        return postmark.Result(10, 20, counts, 0.0, round_s, 0.0, ())
+
+    faults = SimpleNamespace(faulty=[1])
+    for name in ("kill", "start_liars", "falsify_answers"):
+        setattr(faults, name, lambda name=name: steps.append(name))
+    monkeypatch.setattr(demo, "time", SimpleNamespace(monotonic=lambda: steps.count("round") * round_s))
+    monkeypatch.setattr(demo, "FaultInjector", lambda *_: faults)
+    monkeypatch.setattr(demo, "observed", lambda _: nullcontext(SimpleNamespace(ask=list)))
+    monkeypatch.setattr(demo, "summary", lambda _, rates, *__: rates)
+    made = SimpleNamespace(mountpoint=tmp_path, cluster=SimpleNamespace(b=1))
+    run = demo.DemoRun(made, Mock(PostmarkReplay, suspects=[]), Mock(), run_round, counts)
+    assert run.run(transactions_max) == [20 / round_s] * 3
+    stage = ["round"] * rounds
+    notice = ["round"] * math.ceil(demo.NOTICE_SECONDS_MAX / round_s)
+    assert steps == ["round", *stage, "kill", *stage, "start_liars", *notice, *stage, "falsify_answers", *notice]
+
+
+@pytest.mark.quick
 def test_the_table_fits_a_terminal_and_accuses_only_by_evidence() -> None:
     proofs = [{"server": server, "count": 2} for server in (3, 4)]
-    table = demo_view.summary(2, [2000, 1500, None], proofs)
+    table = demo_view.summary(2, [2000, 1500, 1000], proofs)
     assert max(map(len, table.splitlines())) < 80
-    assert re.findall(r"\d[\d,]*%?", table) == ["2,000", "2", "1,500", "75%", "2", "4", "3,", "4"]
-    assert "from server" not in demo_view.summary(1, [None, 5, 5], [])
+    assert re.findall(r"\d[\d,]*%?", table) == ["2,000", "2", "1,500", "75%", "2", "1,000", "50%", "4", "3,", "4"]
+    assert "from server" not in demo_view.summary(1, [5, 5, 5], [])
 
 
 @needs_fuse
@@ -111,8 +142,8 @@ def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
 
     with system.temporary_replicas(0, "async") as made:
         kill_replica(made.cluster, 0)
-        with pytest.raises(KeyboardInterrupt):
-            PostmarkReplay(made, 10, 20).run(interrupt)
+        with pytest.raises(KeyboardInterrupt), PostmarkReplay(made, 10, 20) as replay:
+            replay.run(interrupt)
 
 
 @pytest.mark.parametrize("compiled", [False, True])

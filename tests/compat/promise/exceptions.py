@@ -34,6 +34,8 @@ COMMANDS = {
         f"qunfs bench {name} --durability: default None, not async": (FSYNC, "d604641e")
         for name in ("compare", "postmark")
     },
+    "qunfs demo --durability: default sync, not async": (FSYNC, "d604641e", "d1668c99"),
+    "qunfs demo --files: default 10, not 5000": ("its stages have a fixed length", "d604641e", "d1668c99"),
     "qunfs bench compare --contents: default None, not local": (SWEPT, "d604641e"),
     "qunfs bench compare --delay: default None, not 0.0": (SWEPT, "d604641e"),
 }
