@@ -75,6 +75,10 @@ class QueryUpdate:
         """Return whether an object can be updated without first reading its version histories."""
         return True
 
+    def is_crowded(self, obj: int) -> bool:
+        """Return whether other clients keep changing an object."""
+        return False
+
     def is_queued(self, obj: int) -> bool:
         """Return whether an object has an update in the write-back queue."""
         return False

@@ -112,6 +112,44 @@ async def test_a_stat_of_a_busy_directory_is_current(site):
     assert await mode_after_chmod(site, 0o755, 0o700, is_listing=True) == 0o700
 
 
+async def test_a_contended_directory_with_a_leased_name_takes_one_query_of_its_attributes(site):
+    site.mount._service.is_crowded = lambda _: True
+    assert await mode_after_chmod(site, 0o755, 0o700, is_listing=False) == 0o700
+    site.core.calls.clear()
+    await site.stat(ROOT, b"t")
+    assert site.asked() == {"attr.getattr": 1}
+
+
+@pytest.mark.parametrize(
+    ("is_crowded", "flags", "function", "mode", "is_spared"),
+    [
+        (True, os.O_CREAT | os.O_EXCL | os.O_WRONLY, b"fuse_atomic_open", 0o700, True),
+        (False, os.O_CREAT | os.O_EXCL | os.O_WRONLY, b"fuse_atomic_open", 0o700, False),
+        (True, os.O_CREAT | os.O_WRONLY, b"fuse_atomic_open", 0o700, False),
+        (True, os.O_EXCL | os.O_WRONLY, b"fuse_atomic_open", 0o700, False),
+        (True, os.O_CREAT | os.O_EXCL, b"fuse_atomic_open", 0o700, False),
+        (True, os.O_CREAT | os.O_EXCL | os.O_WRONLY, b"link_path_walk", 0o700, False),
+        (True, os.O_CREAT | os.O_EXCL | os.O_WRONLY, b"fuse_atomic_open", 0o500, False),
+    ],
+)
+async def test_a_name_is_not_looked_up_only_if_an_exclusive_create_follows(
+    site, monkeypatch, is_crowded, flags, function, mode, is_spared
+):
+    top = await busy_directory(site, 0)
+    theirs = await site.file(top, b"theirs")
+    await site.other.setattr(OWNER, top, sattr3(mode=mode))
+    await site.stat(ROOT, b"t")
+    site.call = OPEN
+    site.mount._service.is_crowded = lambda _: is_crowded
+    monkeypatch.setattr(caller_syscalls, "_flags_of_open", lambda _: flags)
+    monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: b"[<0>] %s+0x1/0x2" % function)
+    if is_spared:
+        assert await errno_of(site.mount.lookup(top, b"theirs", site.user)) == errno.ENOENT
+        assert await errno_of(site.mount.create(top, b"theirs", 0o644, flags, site.user)) == errno.EEXIST
+    else:
+        assert (await site.mount.lookup(top, b"theirs", site.user)).st_ino == theirs
+
+
 async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     assert await mode_after_chmod(site, 0o700, 0o600, is_listing=False) == 0o600

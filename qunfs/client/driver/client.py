@@ -239,6 +239,7 @@ class QuClient(ClientNetworkDriver[Client], QueryUpdate):
         """Return whether an object's cached version histories allow an update without a read first."""
         return self._client.can_update(obj)
 
+    @override
     def is_crowded(self, obj: int) -> bool:
         """Return whether other clients changed an object while this one last waited in the queue for it."""
         return self._client.is_crowded(obj)
