@@ -454,15 +454,13 @@ def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
 
 
 @pytest.mark.parametrize("programs", [0, 2])
-def test_the_last_file_comes_as_soon_as_the_connected_programs_have_moved(running, monkeypatch, programs):
+def test_a_resize_goes_on_as_soon_as_the_connected_programs_have_moved(running, monkeypatch, programs):
     old, new = running
     cores = []
-    at_the_end = []
-    end = resizing.end
+    sets = []
 
-    def ending(*arguments, **options):
-        at_the_end.extend(core.cluster.server_set for core in cores)
-        return end(*arguments, **options)
+    def next_step(_):
+        sets.extend(core.cluster.server_set for core in cores)
 
     async def resize_beside_programs():
         async with AsyncExitStack() as stack:
@@ -474,9 +472,9 @@ def test_the_last_file_comes_as_soon_as_the_connected_programs_have_moved(runnin
     monkeypatch.setattr("qunfs.admin.resize._FOLLOWING_S", 3600.0)
     # A real probe's connection would count as that of its program, which moves a moment later.
     monkeypatch.setattr(ResizeProbe, "is_open", lambda _: (old.resize_directory / "opened").exists())
-    monkeypatch.setattr(resizing, "end", ending)
+    monkeypatch.setattr(ResizeRun, "_check_contents", next_step)
     trio.run(resize_beside_programs)
-    assert at_the_end == [new.server_set] * programs
+    assert sets == [new.server_set] * programs
 
 
 def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running, monkeypatch):
