@@ -18,6 +18,7 @@ from qunfs.protocol.model.messages import (
     AskTurns,
     ClockReply,
     Enqueue,
+    JointEnqueue,
     Status,
     Type,
     UpdateReply,
@@ -277,6 +278,17 @@ class Rival:
         if self._has_held_up(0.8 * HOLD_MAX_S / self.site.round_trip):
             self.methods()
             self.site.clock.after(self.site.round_trip / 10, self.forged_tickets)
+
+    def failing_offers(self) -> None:
+        """Wait on eight connections, with offers that make a shared record fail."""
+        for link in range(1, 9):
+            self._sent += 1
+            session = bytes((self.number,)) * 16
+            called = ((self.obj,), ("other",), "counter.increment", PROTOCOL, _NOTHING, _NOBODY)
+            offer = Operation(*called, self.site.clock.wall_ns(), self.obj, session, self._sent)
+            payload = JointEnqueue(Enqueue((self.obj,), (1 << 64) - 1, 1, 60_000), (), offer).pack(1)
+            for server in range(self.site.quorums.n):
+                self.site.carry_in(self.site.round_trip / 20, server, Origin(False, self.number, link), payload)
 
     # ---- means
 

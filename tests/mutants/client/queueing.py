@@ -1,6 +1,6 @@
 """Broken rules of clients that wait in the queue for contended objects."""
 
-from qunfs.protocol.client import contention, query_attempts, queueing, update_round
+from qunfs.protocol.client import contention, query_attempts, queueing, update, update_round
 from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.repair import _RepairProgress, repair
 from qunfs.protocol.client.update import _RetryPolicy, _UpdateAttempts
@@ -22,6 +22,14 @@ LONG_WAITS = f"{CROWD}::test_only_repeated_long_waits_cause_turns"
 def nobody_queues() -> None:
     """A crowd spends its time on repairs."""
     returns(Place.is_needed, False)
+
+
+@mutant(
+    "failed riders are left behind", QUEUE, f"{CROWD}::test_offers_that_fail_leave_a_crowd_its_update_per_round_trip"
+)
+def riders_are_always_taken() -> None:
+    """A malevolent waiter makes every update take two round trips."""
+    update._ALONE_S = 0.0
 
 
 @mutant("one lost race is no contention", QUEUE, NO_CONTENTION)
