@@ -54,8 +54,8 @@ class DirectoryPageFetcher:
         """Time at which a program was last seen removing entries in listing order."""
         self.changed_at = -math.inf
         """Time at which this mount last changed a directory."""
-        self.on_page: Callable[[Sequence[entryplus3], Credentials], object] = lambda *_: None
-        """Called with the entries of each page that is cached, and the user who got them."""
+        self.on_page: Callable[[list[fattr3 | None], Credentials], object] = lambda *_: None
+        """Called with the entries' attributes of each page that is cached, and the user who got them."""
 
     @property
     def is_shared(self) -> bool:
@@ -110,7 +110,7 @@ class DirectoryPageFetcher:
             files.cache(entry.name_attributes, page.asked)
         if not shows_ids(directory, who):
             return None
-        self.on_page(page.entries, who)
+        self.on_page([entry.name_attributes for entry in page.entries], who)
         bindings = [(entry.name, entry.fileid) for entry in page.entries if entry.name not in DOTS]
         return files.names.found(directory, bindings, page.asked)
 

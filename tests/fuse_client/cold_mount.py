@@ -2,7 +2,7 @@
 
 import random
 import stat
-from collections import Counter, defaultdict
+from collections import Counter
 from functools import partial
 from types import SimpleNamespace
 
@@ -12,15 +12,13 @@ import trio
 import trio.testing
 
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.client.vfs.leased_answers import view_of
 from qunfs.fuse_client import assembly, caller_syscalls, directory_pages
-from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.model.operation import Credentials
+from tests.support.read_leases import Leases
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
@@ -57,35 +55,6 @@ class Distant(ReplicatedQu):
         answer = self.replicas.result(self.client, self.ask)
         await trio.sleep((self.round_trips - before) * self.round_trip_s)
         return answer
-
-
-class Leases:
-    """A stand-in for read leases: a mount keeps its answers about each object that is not busy, until that changes."""
-
-    def __init__(self, core, other_core):
-        self.busy = set()
-        self._held = defaultdict(partial(LeasedVersion, b""))
-        core.query = partial(self._query, core.query)
-        for each in (core, other_core):
-            each.update = partial(self._update, each.update)
-
-    def leased(self, obj, who):
-        return None if obj in self.busy else view_of(obj, self._held[obj], who)
-
-    async def _query(self, query, *calls):
-        held = [self._held[call.objects[0][0]] for call in calls]
-        answers = await query(*calls)
-        for version, call, answer in zip(held, calls, answers, strict=True):
-            version.answers[call.method, call.argument, call.credentials] = answer.value, None
-            if answer.followed:
-                child = parse_answer(answer.value).result[0]
-                self._held[child].answers["attr.getattr", b"", call.credentials] = answer.followed, None
-        return answers
-
-    async def _update(self, update, call):
-        for obj, *_ in call.objects:
-            self._held.pop(obj, None)
-        return await update(call)
 
 
 class ColdMount:

@@ -15,12 +15,13 @@ import trio
 import trio.testing
 
 from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.vfs import file_prefetch
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.layer import FileLayer
 from qunfs.client.vfs.replication import RunningBlockAccess
-from qunfs.fuse_client import assembly, caller_syscalls, file_prefetch
+from qunfs.fuse_client import assembly, caller_syscalls
 from qunfs.fuse_client.binding.handlers import Read
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -366,7 +367,7 @@ async def test_listings_of_a_changing_directory_do_not_pile_up(pair):
         await writer.write(b"new", b"version %d" % number)
         await writer.rename(b"new", b"t/f0")
         await reader.list(b"t")
-    queues = {id(queue): queue for queue in reader.mount._small_files._queues.values()}
+    queues = {id(queue): queue for queue in reader.mount._layer.small_files._queues.values()}
     assert sum(map(len, queues.values())) == 10
 
 

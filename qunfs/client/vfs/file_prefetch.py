@@ -1,26 +1,26 @@
 """Prefetch the contents of small files for programs that read the files of a directory one after another.
 
 With contents on block servers, ``grep -r`` or ``tar`` would otherwise wait a round trip for each file.  A listing
-already reveals the block of each one-block file, so the mount queues those, and fetches the next ones while the program
+already reveals the block of each one-block file, so those are queued, and the next ones are fetched while the program
 reads.  Each read in a row adds to a budget of bytes, which bounds what is wasted if the program stops.  A block is
 named by its hash, so a prefetched one is never stale.
 """
 
 import math
 from collections import deque
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from qunfs.bounded_dict import BoundedDict
-from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.client.blocks.tree import split
+from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.client.vfs.inodes import Inodes
-from qunfs.fuse_client.directory_pages import LATELY_S, PAGE_BYTES, DirectoryPageFetcher
-from qunfs.fuse_client.prefetch import DIRECTORIES_MAX, KEPT_S, DirectoryPrefetcher
+from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import entryplus3, fattr3
+from qunfs.nfs.types import fattr3, ftype3
+from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 BYTES_PER_READ: Final = 128 * 1024
@@ -32,6 +32,11 @@ _BATCH_BLOCKS: Final = 16
 _BATCH_WAIT_S: Final = 0.05
 """Maximum time that a read waits for the batch that contains its block, so that a slow block cannot stall it."""
 _FILES_MAX: Final = 16_384
+_IN_A_ROW_S: Final = 1.0
+"""Maximum gap between reads that count as consecutive."""
+_LISTED_BYTES: Final = 65_536
+"""Size of the longest listing that is fetched for files that are read by name."""
+_MISS_KEPT_S: Final = 10.0
 _MISSES: Final = 2
 """Number of reads of files that are in no recent listing after which their directory is listed.
 
@@ -45,42 +50,31 @@ type _Queue = deque[tuple[int, bytes, int]]
 class SmallFilePrefetcher:
     """The prefetcher of files that consist of one block."""
 
-    def __init__(
-        self,
-        service: MetadataService,
-        inodes: Inodes,
-        store: EncryptedStore,
-        pages: DirectoryPageFetcher,
-        prefetcher: DirectoryPrefetcher,
-    ) -> None:
+    def __init__(self, service: MetadataService, inodes: Inodes, replication: RunningBlockAccess) -> None:
         self._service = service
         self._inodes = inodes
-        self._store = store
-        self._pages = pages
-        self._prefetcher = prefetcher
+        self._store = replication.encrypted_store
+        self._start: Callable[..., None] = replication.nursery.start_soon
         self._queues: BoundedDict[int, _Queue] = BoundedDict(_FILES_MAX)
         """Map from each file that was listed and not read since to the prefetch queue of its page."""
-        self._misses: BoundedDict[int, tuple[int, float]] = BoundedDict(DIRECTORIES_MAX)
+        self._misses: BoundedDict[int, tuple[int, float]] = BoundedDict(_FILES_MAX)
         """For each directory, the count and latest time of consecutive uncached reads of files in no recent listing."""
         self._budget = 0
         self._last_read = -math.inf
         self._has_hit = False
         """True if a listed file was read since this class last listed a directory."""
-        pages.on_page = self._listed
 
-    def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> None:
+    def listed(self, files: Iterable[fattr3 | None], who: Credentials) -> None:
         """Queue the small files of a listed page, and start prefetching them if a program has recently been reading."""
         queue: _Queue = deque()
-        for entry in entries:
-            old = self._queues.get(entry.fileid)
+        for attributes in filter(None, files):
+            old = self._queues.get(attributes.fileid)
             if old is not None and old is not queue:
                 old.clear()  # Otherwise each removed file would keep a whole old page in memory.
-            attributes = entry.name_attributes
-            name = self._block_to_fetch(attributes, who) if attributes else b""
-            if attributes and name:
+            if name := self._block_to_fetch(attributes, who):
                 queue.append((attributes.fileid, name, attributes.size))
                 self._queues.put(attributes.fileid, queue)
-        if self._inodes.now() - self._last_read < LATELY_S:
+        if self._inodes.now() - self._last_read < _IN_A_ROW_S:
             self._prefetch(queue)
 
     def _block_to_fetch(self, attributes: fattr3, who: Credentials) -> bytes:
@@ -102,7 +96,7 @@ class SmallFilePrefetcher:
         now = self._inodes.now()
         last = self._last_read
         self._last_read = now
-        self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < LATELY_S else 0
+        self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < _IN_A_ROW_S else 0
         if queue is not None:
             self._has_hit = True
             self._prefetch(queue)
@@ -112,25 +106,23 @@ class SmallFilePrefetcher:
         if inode and inode.names:
             directory = inode.names[-1].directory
             misses, last = self._misses.get(directory, (0, now))
-            misses = misses + 1 if now - last < KEPT_S else 1
+            misses = misses + 1 if now - last < _MISS_KEPT_S else 1
             self._misses.put(directory, (misses, now))
             if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
                 self._misses[directory] = (_MISSES, now)
                 self._has_hit = False
-                self._prefetcher.start(partial(self._list, directory, who))
+                self._start(_run_job, self._list, directory, who)
 
     async def _list(self, directory: int, who: Credentials) -> None:
         """List a directory whose files are being read by name, and prefetch them.
 
         Skip a directory of more than one page, where few guesses would be right.
         """
-        asked = self._inodes.now()
-        names = await self._service.page(who, directory, 0, PAGE_BYTES)
-        if not names.eof:
-            return
-        # This caches the files' root hashes, but not their names.
-        page = await self._pages.complete(who, directory, names, asked)
-        self._listed(page.entries, who)
+        names = await self._service.page(who, directory, 0, _LISTED_BYTES)
+        if names.eof:
+            files = [entry.fileid for entry in names.entries if entry.type is ftype3.NF3REG]
+            found = await self._service.attributes_of(who, files)  # This caches their root hashes.
+            self.listed([found[obj] for obj in files], who)
 
     def _prefetch(self, queue: _Queue) -> None:
         names = []
@@ -140,4 +132,10 @@ class SmallFilePrefetcher:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            self._prefetcher.start(partial(self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))
+            self._start(_run_job, self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S)
+
+
+async def _run_job[*Ts](job: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
+    runs_concurrently.set(True)
+    with suppress(QunfsError, OSError):  # OSError means that a soft mount timed out.
+        await job(*arguments)
