@@ -72,6 +72,8 @@ from qunfs.protocol.replica.execution import Execution
 
 TAKE_AFTER: Final = 8
 """Updates of an existing object after which the mount requests its delegation, and again at each doubling."""
+TAKE_AFTER_WAITING: Final = 2
+"""The same number if the last update had to wait for the write-back queue, which costs several round trips more."""
 _COUNTED_MAX: Final = 4096
 """Number of objects whose updates are counted.  Beyond it, all counts start again."""
 _NEW_DIRECTORIES_MAX: Final = 16
@@ -79,8 +81,6 @@ _NEW_DIRECTORIES_MAX: Final = 16
 
 class _ForwardedRequest:
     """Queries or an update to send to the replicas.  A request without calls only waits for the write-back queue."""
-
-    __slots__ = ("after", "began", "calls", "expected", "has_stale_report", "is_update", "may_follow", "ticket")
 
     def __init__(self, ticket: int, calls: list[Call], is_update: bool, after: int, began: float) -> None:
         self.ticket = ticket
@@ -91,6 +91,8 @@ class _ForwardedRequest:
         """Number of the write-back queue entry that the replicas must have before this request is sent."""
         self.may_follow = True
         """True if a LOOKUP's answer may bring answers about the object that it finds, because nothing was queued."""
+        self.has_waited = False
+        """True if the request was held back for the write-back queue."""
         self.has_stale_report = False
         """True if the changed rows that the replicas report for this update may be outdated when they arrive."""
         self.expected: list[tuple[int, Execution]] = []
@@ -276,6 +278,7 @@ class Holder(CachingClient):
     def _forward(self, request: _ForwardedRequest) -> int:
         """Send a request, or hold it back until the replicas have the queued updates before it.  Return its ticket."""
         if self._must_wait(request):
+            request.has_waited = True
             self._held_back.append(request)
             if self.on_awaited is not None:
                 self.on_awaited()
@@ -365,7 +368,7 @@ class Holder(CachingClient):
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
             self._note_new_directories(call, answer)
-            self._request_delegations(call)
+            self._request_delegations(call, TAKE_AFTER_WAITING if request.has_waited else TAKE_AFTER)
         return Completion(completion.ticket, answer, None)
 
     def _count_busy(self, call: Call, change: int) -> None:
@@ -392,7 +395,7 @@ class Holder(CachingClient):
 
     # ---- operations that the holder starts itself
 
-    def _request_delegations(self, call: Call) -> None:
+    def _request_delegations(self, call: Call, take_after: int) -> None:
         """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
         self.lifecycle.written_through += 1
         if self.is_crowded(call.home):
@@ -412,7 +415,7 @@ class Holder(CachingClient):
         count = self._updates_of.get(call.home, 0) + 1
         self._updates_of[call.home] = count
         # The replicas refuse to delegate a large object, for example, so ask again only at each power of two.
-        if count >= TAKE_AFTER and count.bit_count() == 1:
+        if count >= take_after and count.bit_count() == 1:
             self._take(tuple([pair for pair in call.objects if pair[0] == call.home]), call.credentials)
 
     def _is_shared(self, call: Call) -> bool:

@@ -48,6 +48,21 @@ def test_an_object_is_taken_after_8_changes(stage: DelegationHarness) -> None:
     assert holder.knows(stat(NEW))
 
 
+@pytest.mark.parametrize(("has_queued", "changes"), [(True, 2), (False, 8)])
+def test_an_object_is_taken_sooner_if_its_changes_wait_for_the_queue(
+    stage: DelegationHarness, has_queued: bool, changes: int
+) -> None:
+    holder = stage.holder(Mode.ASYNC)
+    stage.other.do(create(ROOT, b"new"))
+    for _ in range(changes):
+        assert not holder.knows(stat(NEW))
+        if has_queued:
+            assert holder.knows(chmod(FILE, 0o600))
+        holder.do(chmod(NEW, 0o600))
+        stage.wait(0.02)
+    assert holder.knows(stat(NEW))
+
+
 def test_a_crowd_opens_no_leases(stage: DelegationHarness) -> None:
     mounts = [Actor(stage, client, Mode.WRITE_THROUGH) for client in (1, 2, 3)]
     under_way = {mount: mount.begin(chmod(ROOT, 0o777)) for mount in mounts}

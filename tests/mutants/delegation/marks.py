@@ -30,6 +30,14 @@ def objects_taken_early() -> None:
     holder.TAKE_AFTER = 2
 
 
+@mutant(
+    "2: taken sooner after a wait", WHERE, f"{TESTS}::test_an_object_is_taken_sooner_if_its_changes_wait_for_the_queue"
+)
+def waits_do_not_count() -> None:
+    """Eight changes each wait until the write-back queue is empty."""
+    holder.TAKE_AFTER_WAITING = holder.TAKE_AFTER
+
+
 @mutant("2: crowded objects do not count", WHERE, f"{TESTS}::test_holders_in_a_crowd_take_no_shared_object")
 def crowds_take_their_objects() -> None:
     """Each mount in a crowd takes the shared directory, and the next has to recall it."""
