@@ -13,7 +13,7 @@ import atexit
 import select
 import signal
 import time
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Mapping, Sized
 from types import SimpleNamespace
 from typing import Final
 
@@ -34,6 +34,12 @@ AWAKE_S: Final = 0.0001
 
 TICK_S: Final = 0.05
 """Interval of the timer signal that interrupts a read of the FUSE device that finds no request."""
+
+type Servers = Mapping[int, Callable[[], bool]]
+"""The descriptors that are readable when replicas or block servers have replied, which has priority over requests.
+
+Each has a function that handles the replies, and returns False if trio must run.
+"""
 
 
 class ReadLock:
@@ -89,24 +95,11 @@ class RequestWait:
     """A replacement for trio's ``wait_readable`` on the FUSE device, which also watches the servers' connections."""
 
     def __init__(
-        self,
-        other: int | None,
-        ticks: ReadWatchdog | None = None,
-        serve_other: Callable[[], bool] = bool,
-        blocks: int | None = None,
-        on_checkpoint: Callable[[], object] = bool,
+        self, servers: Servers, ticks: ReadWatchdog | None = None, on_checkpoint: Callable[[], object] = bool
     ) -> None:
-        """Create the waiter.
-
-        ``other`` is the descriptor for the connections to the replicas, whose input has priority over requests.
-        ``serve_other`` handles that input immediately, and returns False if that needs trio.  ``blocks`` is the
-        descriptor for the block server connections, whose input always needs trio.  ``on_checkpoint`` is called after
-        each wait in trio.  The default of both callbacks, ``bool``, does nothing and returns False.
-        """
-        self._serve_other = serve_other
+        """Create the waiter.  ``on_checkpoint`` is called after each wait in trio."""
+        self._servers = servers
         self._on_checkpoint = on_checkpoint
-        self._other = other
-        self._blocks = blocks
         self._ticks = ticks
         self.lock: Final = ReadLock()
         """The lock that pyfuse3's workers hold while they wait here."""
@@ -122,9 +115,8 @@ class RequestWait:
         ready = self._polls.get(fd)
         if ready is None:
             ready = self._polls[fd] = select.poll()
-            for watched in (fd, self._other, self._blocks):
-                if watched is not None:
-                    ready.register(watched, select.POLLIN)
+            for watched in (fd, *self._servers):
+                ready.register(watched, select.POLLIN)
         return ready
 
     async def readable(self, fd: int) -> None:
@@ -150,9 +142,10 @@ class RequestWait:
             events = busy_polling.poll(self._poll_of(fd), IDLE_S if is_alone else AWAKE_S, AWAKE_S)
             if len(events) == 1 and events[0] == (fd, select.POLLIN):
                 return
-            if (self._other, select.POLLIN) not in events or not self._serve_other():
+            served = [self._servers[other]() for other, _ in events if other != fd]
+            if not served or not all(served):
                 break
-            # Serve the FUSE request now, because a faulty replica could keep its connection readable forever.
+            # Serve the FUSE request now, because a faulty server could keep its connection readable forever.
             if (fd, select.POLLIN) in events:
                 return
         self._last = None
@@ -167,11 +160,9 @@ def stop_ticks() -> None:
     signal.setitimer(signal.ITIMER_REAL, 0)
 
 
-def enable(
-    other: int | None, serve_other: Callable[[], bool], blocks: int | None, on_checkpoint: Callable[[], object]
-) -> None:
+def enable(servers: Servers, on_checkpoint: Callable[[], object]) -> None:
     """Make pyfuse3 use :class:`ReadLock` and :class:`RequestWait`.  Only the main thread may call this."""
-    wait = RequestWait(other, ReadWatchdog(), serve_other, blocks, on_checkpoint)
+    wait = RequestWait(servers, ReadWatchdog(), on_checkpoint)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,
         current_task=trio.lowlevel.current_task,

@@ -232,14 +232,17 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         return self._reactor.fileno()
 
     def take_replies(self) -> bool:
-        """Handle pending replies without yielding to trio.  Return False, and do nothing, if a task is waiting."""
-        if self._waiters:
+        """Handle pending replies without yielding to trio.  Return False if trio must run, because a task was woken.
+
+        If several tasks wait, do nothing and return False: the pump sends their next requests together.
+        """
+        if len(self._waiters) > 1:
             return False
         self._reactor.poll(0)
         self._run_timers()
         self._after_activity()
         self._wake_pump()
-        return True
+        return all(waiter.completion is None for waiter in self._waiters.values())
 
     def waiting(self, longer_than_s: float = WAIT_REPORT_S) -> str | None:
         """Describe the operations that have waited longer than ``longer_than_s``, and why, or return None."""

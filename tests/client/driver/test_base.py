@@ -13,6 +13,7 @@ from qunfs.client.driver.base import REDIAL_FIRST_S, REDIAL_MAX_S
 from qunfs.client.driver.client import QuClient
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
+from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 pytestmark = pytest.mark.full
@@ -88,3 +89,19 @@ def test_the_next_call_is_on_time_whoever_has_noticed_the_loss(client: Any) -> N
         return trio.current_time()
 
     assert trio.run(slept, clock=trio.testing.MockClock(autojump_threshold=0.01)) == pytest.approx(REDIAL_FIRST_S)
+
+
+@pytest.mark.parametrize(
+    ("waiting", "answered", "is_read", "goes_on"),
+    [(1, [], True, True), (1, [0], True, False), (2, [0], False, False)],
+    ids=["the task waits on", "the task is woken", "several tasks wait"],
+)
+def test_replies_need_trio_only_for_the_tasks(
+    client: Any, monkeypatch: pytest.MonkeyPatch, waiting: int, answered: list[int], is_read: bool, goes_on: bool
+) -> None:
+    take_output = Mock(return_value=([], [Completion(ticket, b"", None) for ticket in answered]))
+    with monkeypatch.context() as patch:
+        patch.setattr(client, "_client", Mock(take_output=take_output, next_tick=lambda: None, overdue=lambda _: []))
+        patch.setattr(client, "_waiters", {ticket: driver._Waiter() for ticket in range(waiting)})
+        assert client.take_replies() == goes_on
+    assert take_output.called == is_read

@@ -81,7 +81,7 @@ async def test_a_cancelled_wait_for_the_lock_leaves_it_usable() -> None:
 
 
 async def test_it_returns_once_for_each_request(pipe: tuple[int, int]) -> None:
-    kernel = RequestWait(None)
+    kernel = RequestWait({})
     with trio.fail_after(30):
         for _ in range(100):
             os.write(pipe[1], b"x")
@@ -90,7 +90,7 @@ async def test_it_returns_once_for_each_request(pipe: tuple[int, int]) -> None:
 
 
 async def test_requests_in_a_row_do_not_keep_other_tasks_waiting(pipe: tuple[int, int]) -> None:
-    kernel = RequestWait(None)
+    kernel = RequestWait({})
     turns = 0
 
     async def clock() -> None:
@@ -110,7 +110,7 @@ async def test_requests_in_a_row_do_not_keep_other_tasks_waiting(pipe: tuple[int
 
 async def test_the_other_descriptor_goes_first(pipe: tuple[int, int]) -> None:
     replies_read, replies_write = os.pipe()
-    kernel = RequestWait(replies_read)
+    kernel = RequestWait({replies_read: lambda: False})
     taken = trio.Event()
 
     async def take_replies() -> None:
@@ -131,13 +131,13 @@ async def test_the_other_descriptor_goes_first(pipe: tuple[int, int]) -> None:
     os.close(replies_write)
 
 
-async def test_blocks_that_arrive_end_the_wait_outside_trio(
+async def test_replies_that_need_trio_end_the_wait_outside_it(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(request_loop, "TURN_S", 60.0)
     os.write(pipe[1], b"x")
-    with open("/dev/zero", "rb") as blocks:  # noqa: ASYNC230 - it does not block
-        kernel = RequestWait(None, blocks=blocks.fileno())
+    with open("/dev/zero", "rb") as replicas, open("/dev/zero", "rb") as blocks:  # noqa: ASYNC230 - they do not block
+        kernel = RequestWait({replicas.fileno(): lambda: True, blocks.fileno(): lambda: False})
         for _ in range(3):  # the first begins the turn
             with trio.testing.assert_checkpoints():
                 await kernel.readable(pipe[0])
@@ -156,14 +156,14 @@ async def test_a_server_that_never_stops_sending_holds_up_no_request(
 
     os.write(pipe[1], b"x")
     with open("/dev/zero", "rb") as flood:  # noqa: ASYNC230 - it does not block
-        kernel = RequestWait(flood.fileno(), serve_other=serve)
+        kernel = RequestWait({flood.fileno(): serve})
         for _ in range(4):  # the first begins the turn
             await kernel.readable(pipe[0])
     assert served == 3
 
 
 async def test_it_can_be_cancelled(pipe: tuple[int, int]) -> None:
-    kernel = RequestWait(None)
+    kernel = RequestWait({})
     os.write(pipe[1], b"x")
     await kernel.readable(pipe[0])
     os.read(pipe[0], 10)
@@ -183,7 +183,7 @@ def timeouts(monkeypatch):
 
 
 async def test_it_does_not_sleep_while_a_task_that_a_request_woke_is_runnable(pipe, timeouts) -> None:
-    kernel = RequestWait(None)
+    kernel = RequestWait({})
     woken = trio.Event()
     os.write(pipe[1], b"x")
     async with trio.open_nursery() as nursery:
@@ -198,7 +198,7 @@ async def test_it_does_not_sleep_while_a_task_that_a_request_woke_is_runnable(pi
 
 @pytest.mark.parametrize("is_reader", [False, True])
 async def test_a_new_reader_yields_to_any_task_but_another_reader(pipe, timeouts, is_reader) -> None:
-    kernel = RequestWait(None)
+    kernel = RequestWait({})
     woken = trio.Event()
 
     async def read() -> None:
@@ -227,7 +227,7 @@ def ticks() -> Iterator[ReadWatchdog]:
 
 async def test_a_read_that_finds_nothing_ends(pipe: tuple[int, int], ticks: ReadWatchdog) -> None:
     """The kernel takes a request back when its program is killed.  Like pyfuse3's, this read holds the interpreter."""
-    kernel = RequestWait(None, ticks)
+    kernel = RequestWait({}, ticks)
     buffer = ctypes.create_string_buffer(10)
     read = ctypes.PyDLL(None, use_errno=True).read
     errors = []
@@ -260,7 +260,7 @@ async def test_only_waits_in_trio_are_reported_as_checkpoints(pipe, monkeypatch)
     """The driver skips its own checkpoint after each report, so a false one would starve its timers."""
     monkeypatch.setattr(request_loop, "TURN_S", 60.0)
     reports = []
-    kernel = RequestWait(None, on_checkpoint=lambda: reports.append(None))
+    kernel = RequestWait({}, on_checkpoint=lambda: reports.append(None))
     os.write(pipe[1], b"x")
     with trio.fail_after(30):
         for _ in range(5):
