@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from statistics import median_low
-from typing import Any
+from typing import Any, Final
 
 from qunfs.base.concurrency import gather
 from qunfs.client.blocks.dispatcher import FEW, Dispatcher
@@ -40,6 +40,9 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError, Moved, OperationGivenUp
 from qunfs.protocol.model.evidence import Finding, SuspicionReason
+
+_GATHERED_BYTES: Final = 64 * 1024
+"""Size up to which requests share one send(2), and so one wake-up of their server."""
 
 
 class BlockClient(ClientNetworkDriver[Dispatcher]):
@@ -275,11 +278,17 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         """
         for server in list(self._client.sending):
             connection = self._connections[server]
-            while not connection.backlog():
+            is_full = connection.backlog() > 0
+            while not is_full:
                 request = self._client.next_request(server)
                 if request is None:
+                    connection.flush()
                     break
-                connection.send_now(*request)
+                if connection.backlog() + len(request[1]) < _GATHERED_BYTES:
+                    connection.send(*request)
+                else:
+                    connection.send_now(*request)
+                    is_full = connection.backlog() > 0
         super()._after_activity()
 
     def _run_timers(self) -> None:
