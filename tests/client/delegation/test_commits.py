@@ -12,6 +12,7 @@ import trio.testing
 from qunfs.client.blocks.draft import ContentsVersion, FileDraft
 from qunfs.client.blocks.encrypted_store import BlockBatch, EncryptedStore
 from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.driver.run_queue import runs_concurrently
 from qunfs.client.vfs import root_hashes, write_back
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.replication import BlockAccess
@@ -368,6 +369,18 @@ async def test_a_commit_waits_for_space_and_not_for_an_empty_queue(holder, block
     assert box.has_space(size)
     assert not holder.client.is_full()
     assert len(backlog.entries) > 50
+
+
+async def test_an_upload_never_blocks_the_loop_in_which_earlier_updates_are_sent(holder, blocks, store) -> None:
+    seen = []
+
+    async def put(_blocks) -> None:
+        seen.append(runs_concurrently.get())
+
+    blocks.put = put
+    enqueue(holder, NEW, b"one")
+    await store(holder)
+    assert seen == [True]
 
 
 def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None:
