@@ -13,7 +13,7 @@ from qunfs.protocol.client.history_read import HistoryRead
 from qunfs.protocol.client.phase import Phase
 from qunfs.protocol.client.query_round import QueryRound, answer_digest
 from qunfs.protocol.client.update_round import UpdateRound
-from qunfs.protocol.model.messages import QueryReply, Reply, Status, UpdateReply
+from qunfs.protocol.model.messages import FollowUpResult, QueryReply, Reply, Status, UpdateReply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import servers_of
 
@@ -37,7 +37,7 @@ def report_of(phase: Phase, q: int) -> dict[str, Any]:
         number = numbers.setdefault(answers, len(numbers) + 1) if answers else None
         for server in servers_of(matching.servers):
             timestamps = _timestamps(phase, matching.reply, server)
-            groups[_status(matching.reply), timestamps, number].append(server)
+            groups[_status(phase, matching.reply), timestamps, number].append(server)
             if timestamps:
                 holders[timestamps].append(server)
     order = max(map(len, holders.values()), default=0)
@@ -60,7 +60,14 @@ def report_of(phase: Phase, q: int) -> dict[str, Any]:
     }
 
 
-def _status(reply: Reply) -> str:
+def _as_rider(phase: Phase, reply: Reply) -> FollowUpResult | None:
+    """Return the result of a waiting update, if a reply says that it has run in another client's record."""
+    return reply.results[0].followed if phase.name == "QUEUE" and isinstance(reply, QueryReply) else None
+
+
+def _status(phase: Phase, reply: Reply) -> str:
+    if _as_rider(phase, reply):
+        return Status.ACCEPTED.name
     if isinstance(reply, UpdateReply):
         return reply.status.name
     if isinstance(reply, QueryReply) and reply.results:
@@ -72,6 +79,8 @@ def _answers(phase: Phase, reply: Reply) -> _Answers:
     """Return the results of the methods that a server has run for this reply."""
     if isinstance(phase, QueryRound) and isinstance(reply, QueryReply):
         return tuple((result.code, result.answer) for result in reply.results)
+    if result := _as_rider(phase, reply):
+        return ((result.code, result.answer),)
     if phase.name != "METHOD" or not isinstance(reply, UpdateReply):
         return ()
     # A server that has fetched the version from its peers accepts it without an answer.
