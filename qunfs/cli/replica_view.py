@@ -8,10 +8,10 @@ from qunfs.admin.health.codes import Problem
 from qunfs.admin.health.replicas import ClusterStatus, Suspect, what_is_missing
 from qunfs.base.formatting import counted, named, size
 from qunfs.cli.text_layout import wrapped
-from qunfs.maintenance.scan.replica_status import HELD
+from qunfs.maintenance.scan.replica_status import HELD, UPDATES
 
 FIGURES: Final = {
-    "updates": ("method", "answered"),
+    "updates": UPDATES,
     "queries": ("queries",),
     "repairs": ("barrier", "copy", "adopted"),
     "object syncs": ("syncs",),

@@ -10,7 +10,7 @@ from prometheus_client import Metric
 from qunfs.admin.metrics import address, endpoint
 from qunfs.cluster import Cluster
 from qunfs.host.metrics_channel import MetricsChannel, answer
-from qunfs.maintenance.scan.replica_status import ReplicaStatus
+from qunfs.maintenance.scan.replica_status import UPDATES, ReplicaStatus
 
 if TYPE_CHECKING:
     from qunfs.server.service import Service
@@ -90,7 +90,7 @@ class ReplicaMetrics:
         cluster = self._service.cluster
         status = ReplicaStatus(figures)
         yield from make.of(_REPLICA, figures)
-        yield make.one("updates_total", "Updates run.", figures.get("method", 0) + figures.get("answered", 0))
+        yield make.one("updates_total", "Updates run.", sum(figures.get(kind, 0) for kind in UPDATES))
         repairs = {kind: figures.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
         names = {client.index: client.name for client in cluster.clients}

@@ -15,7 +15,9 @@ from qunfs.protocol.model.disk_space import SpaceLevel
 
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
 """Keys of the report that say how much the replica stores."""
-_COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
+UPDATES: Final = ("method", "riders", "answered")
+"""Keys of the report that count the updates which the replica has run."""
+_COUNTS: Final = (*HELD, *UPDATES, "uptime_s", "queries", "barrier", "copy", "adopted", "syncs")
 """Keys of the report whose values must be numbers that are not negative."""
 _TEXT_MAX: Final = 400
 _TYPES_MAX: Final = 4096
