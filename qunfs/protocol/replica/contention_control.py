@@ -4,7 +4,7 @@ Two mechanisms take part.  The *queue* (:mod:`contention_queue`) orders clients 
 (:mod:`time_slicing`) are time slices on the :mod:`common_clock`, which a client asks for when the queue fails it.
 While an object has turns, they decide which client is first, and the queue decides which of its connections.
 
-Both only delay or refuse requests, so neither can affect safety.  Without contention, ``turns.contests`` and
+Safety needs one thing of them: a waiter that is called has lost its offer.  Without contention, ``turns.contests`` and
 ``queue.fronts`` are empty, and the replica tests them to skip all of this.
 """
 
