@@ -12,7 +12,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import TOPOLOGY, is_valid
 from tests.simulation.delegations_clients import Abuser, DelegationClient, Folder, HomeWork
 from tests.simulation.delegations_liars import LeaseLiar, Pest
-from tests.simulation.delegations_oracles import DelegationOracles, Witness, numbered_registry
+from tests.simulation.delegations_oracles import DelegationOracles, numbered_registry
 from tests.simulation.delegations_readers import ReaderOracle, ReadersJournal
 from tests.simulation.files import CRED, FilesWorld
 from tests.simulation.oracles import Violation
@@ -68,10 +68,6 @@ class DelegationsWorld(FilesWorld):
         self.rates["crash after commit"] /= 5
         self.rates["cancellation"] = self.chance.choice((0, 0, 0.1, 0.3))
         self.rates["journal"] = self.chance.choice((0, 0, 0.05, 0.4))
-
-    def _make_servers(self) -> None:
-        self.justification = Witness(self.oracles, self.quorums)
-        super()._make_servers()
 
     def _grant_rights(self, correct: int) -> None:
         super()._grant_rights(correct)

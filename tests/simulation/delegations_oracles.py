@@ -21,18 +21,13 @@ from qunfs.protocol.model.lease import (
     object_of,
     unpack_lease_row,
 )
-from qunfs.protocol.model.messages import Type
 from qunfs.protocol.model.methods import MethodClass, MethodFailed, Registry
 from qunfs.protocol.model.operation import Context, Operation
-from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.protocol.replica.state_machine import Send
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.simulation.files_journal import TreeOracles
-from tests.simulation.justified import Justification
 from tests.simulation.oracles import Violation
-from tests.simulation.watched import Change, HistoryChanged
 from tests.support.ledgers import unpack
 from tests.support.simulated_clock import Clock
 
@@ -103,7 +98,6 @@ class DelegationOracles(TreeOracles):
     def __init__(self, quorums: QuorumSystem, malevolent: Sequence[int], clock: Clock) -> None:
         super().__init__(quorums, (), malevolent)
         self._clock = clock
-        self.operations: dict[LogicalTimestamp, Operation] = {}
         self.asked: dict[int, Asked] = {}
         self.tainted: set[int] = set()
         """Objects that somebody has tried to change with forged passes."""
@@ -206,10 +200,7 @@ class DelegationOracles(TreeOracles):
         super()._establish(record)
         for obj in filter(is_lease_object, record.objects):
             self._follow_lease(obj)
-        operation = self.operations.get(record.src)
-        if operation is None:
-            return
-        for member in _effective(operation, self._answers[record.src]):
+        for _, member in self.effective_in(record.src):
             if member.version in self.asked:
                 self._took_effect(self._last_in.get(member.version, self.asked[member.version]), record.src)
 
@@ -257,25 +248,3 @@ class DelegationOracles(TreeOracles):
         for asked in self.owed(owed.client):
             self.seen["updates overtaken"] += 1
             asked.is_overtaken = True
-
-
-def _effective(operation: Operation, answer: bytes) -> Sequence[Operation]:
-    if operation.method == "chain":
-        return operation.members[: unpack(answer)[0]]
-    if operation.method == "group":
-        return [member for member, (code, _) in zip(operation.members, unpack(answer), strict=True) if code == 0]
-    return [operation]
-
-
-class Witness(Justification):
-    """Also tells the oracles which operation each record stands for."""
-
-    _oracles: DelegationOracles
-
-    def stepped(self, server: int, payload: bytes, changes: Sequence[Change], sends: Sequence[Send]) -> None:
-        super().stepped(server, payload, changes, sends)
-        accepted = [change.new.latest for change in changes if isinstance(change, HistoryChanged) and change.is_longer]
-        if accepted and payload[0] == Type.UPDATE and accepted[0].lt not in self._oracles.operations:
-            operation = parse_to_server_untrusted(payload, 0)[1].request.operation
-            if operation is not None:
-                self._oracles.operations[accepted[0].lt] = operation

@@ -13,6 +13,7 @@ from functools import partial
 from random import Random
 from typing import Final, NamedTuple, Protocol
 
+from tests.simulation.offers import offer_in
 from tests.support.simulated_clock import Clock
 
 BROKEN_NOTICE_S: Final = 0.002
@@ -52,7 +53,10 @@ class Weather:
     """The usual delay; actual ones are exponentially distributed around it."""
     loss: float = 0.0
     duplication: float = 0.0
-    """Requests only: servers may see anything twice, while a client's replies come in order or not at all."""
+    """Requests only: servers may see anything twice, while a client's replies come in order or not at all.
+
+    Offers are exempt.  A real connection repeats no frame, and a client relies on knowing how often it has sent one.
+    """
     straggling: float = 0.0
     """How often a message takes up to a second."""
     reordering: bool = False
@@ -149,7 +153,8 @@ class Network:
         if not link.up or self._chance.random() < self.weather.loss:
             return
         towards = sender is link.caller
-        copies = 2 if towards and self._chance.random() < self.weather.duplication else 1
+        is_repeated = towards and self._chance.random() < self.weather.duplication
+        copies = 2 if is_repeated and offer_in(payload) is None else 1
         far_s = sum(self.distances_s.get(end.address, 0.0) for end in (link.caller, link.called))
         for _ in range(copies):
             link.queues[towards].append(payload)

@@ -25,6 +25,7 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.messages import Adopt, pack_update, pack_update_body
 from qunfs.protocol.model.quorum import threshold
 from tests.simulation.justified import Justification
+from tests.simulation.offers import OpenOffers
 from tests.simulation.oracles import Oracles, Violation
 from tests.simulation.watched import HistoryChanged, TakenOver, VersionAdded
 
@@ -218,7 +219,7 @@ def _judge(told: Told, record: Candidate, *views: ObjectHistorySet) -> None:
     records = told.oracles.histories[0][A].records
     kept = [r for r in records if r.lt >= record.bottom(A)] if record.kind is Kind.COPY else records
     changes = [told.change(0, *kept, record)]
-    Justification(told.oracles, Q).stepped(0, payload, changes, [])
+    Justification(told.oracles, Q).stepped(0, payload, changes, [], OpenOffers())
 
 
 NEW = ReplicaHistory((ZERO, ONE))
@@ -292,9 +293,9 @@ def test_what_nobody_has_accepted_is_not_adopted() -> None:
     judge = Justification(told.oracles, Q)
     asked = Adopt(ONE, 0b1110).pack(1)
     with pytest.raises(Violation, match="no benign server had accepted"):
-        judge.stepped(0, asked, [told.change(0, ZERO, ONE)], [])
+        judge.stepped(0, asked, [told.change(0, ZERO, ONE)], [], OpenOffers())
     told.commit(1, ZERO, ONE)
-    judge.stepped(0, asked, [told.change(0, ZERO, ONE)], [])
+    judge.stepped(0, asked, [told.change(0, ZERO, ONE)], [], OpenOffers())
 
 
 def test_the_judge_agrees_with_the_code_that_it_judges() -> None:

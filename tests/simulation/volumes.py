@@ -205,6 +205,7 @@ class VolumesWorld(FilesWorld):
         enough = max(1, self.quorums.r - len(oracles.malevolent))
         late = chance.sample(oracles.benign, chance.choice((0, 0, enough - 1, enough - 1, enough, len(oracles.benign))))
         self.rights_at = {server: dict(old if server in late else self.rights) for server in oracles.benign}
+        oracles.rights_at = self.rights_at
         for server in late:
             self.clock.after(chance.choice((0.1, 0.5, 1.0)) * chance.random(), partial(self._reload, server))
 

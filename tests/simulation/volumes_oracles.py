@@ -24,7 +24,9 @@ from qunfs.protocol.model.methods import FINAL_KEY
 from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.private_ids import HASH_BITS, PRIVATE_RANGES
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.replica.admission import Rights
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
+from tests.simulation.offers import Sent
 from tests.simulation.oracles import Violation
 from tests.simulation.watched import State
 from tests.support.file_work import Tree
@@ -41,6 +43,8 @@ class VolumeOracles(TreeOracles):
         self.volume_of = {ROOT: 0}
         self.confined: dict[int, int] = {}
         """The volume of each confined client, according to the newest cluster file."""
+        self.rights_at: dict[int, dict[int, Rights]] = {}
+        """The clients' rights according to each correct replica's cluster file."""
         self.effective: set[tuple[bytes, int]] = set()
         """Session and sequence number of the established updates of confined clients."""
         self._versions: dict[tuple[int, LogicalTimestamp], dict[bytes, bytes]] = {}
@@ -109,7 +113,8 @@ class VolumeOracles(TreeOracles):
             return
         self._updates[record.lt] = operation
         is_repeated = reply.status is Status.ACCEPTED and not has_changed
-        if is_repeated or not self._is_forbidden(client, operation, record.objects, record.lt_co):
+        own = [obj for obj in record.objects if obj in operation.objects]  # The others belong to its riders.
+        if is_repeated or not self._is_forbidden(client, operation, own, list(map(record.conditioned_on, own))):
             return
         stale = self._forbidden.setdefault(record.lt, set())
         if not is_stale:
@@ -117,6 +122,12 @@ class VolumeOracles(TreeOracles):
         elif reply.status is Status.ACCEPTED:
             stale.add(server)
             self.seen["updates accepted by stale replicas"] += 1
+
+    def ran(self, server: int, record: Candidate, updates: tuple[Sent, ...]) -> None:
+        super().ran(server, record, updates)
+        sharing = {client for client, _ in updates if len(updates) > 1 and client in self.confined}
+        if any(self.rights_at[server][client].volume for client in sharing):
+            self.report_admission(f"s{server} let a confined client share {record}")
 
     def report_admission(self, what: str) -> None:
         """Raise Violation.  A test replaces this, to reach the check of established updates."""

@@ -15,6 +15,7 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import Difference, MemoryRows, PartialState
 from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.effects import Lie
+from tests.simulation.offers import OpenOffers
 from tests.support.ledgers import NOTHING
 
 State = tuple[tuple[bytes, bytes], ...]
@@ -125,13 +126,14 @@ class WatchedReplica(Replica):
         store: WatchedStore,
         rights: Mapping[int, Rights],
         limits: Limits,
-        stepped: Callable[[int, bytes, Sequence[Change], Sequence[Send]], None],
+        stepped: Callable[[int, bytes, Sequence[Change], Sequence[Send], OpenOffers], None],
         lied_to: Callable[[Lie], AbstractContextManager[None]],
     ) -> None:
         super().__init__(server, quorums, authenticator, registry, store, rights, limits)
         self._changes_of = store
         self._stepped = stepped
         self._lied_to = lied_to
+        self._offers = OpenOffers()
         self._nested: list[Change] = []
         """The changes of the waiting requests that the present step has run.  They are reported already."""
 
@@ -141,18 +143,25 @@ class WatchedReplica(Replica):
         with self._lied_to(payload):
             return self._step(origin, payload, now, wall_ns)
 
+    def tick(self, now: float, wall_ns: int) -> list[Send]:
+        sends = super().tick(now, wall_ns)
+        self._offers.replied(sends)
+        return sends
+
     def _step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         before = len(self._changes_of.changes)
         answered = self.counters["answered"]
         counted = self._counted()
         siblings = self._nested
         self._nested = []
+        self._offers.received(origin, payload)
         sends = super().step(origin, payload, now, wall_ns)
         changes = [change for change in self._changes_of.changes[before:] if change not in self._nested]
         self._nested = siblings + self._changes_of.changes[before:]
         # what is refused is not counted
         if changes or self.counters["answered"] > answered or self._counted() == counted:
-            self._stepped(self.server, payload, changes, replies_to(origin, payload, sends))
+            self._stepped(self.server, payload, changes, replies_to(origin, payload, sends), self._offers)
+        self._offers.replied(sends)
         return sends
 
     def _counted(self) -> int:
