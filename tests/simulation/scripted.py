@@ -46,7 +46,7 @@ LIAR = 5
 
 _CALL = ("objects", "types", "method", "version", "argument", "credentials")
 _FIELDS = {
-    Operation: (*_CALL, "client_time", "home", "session", "sequence"),
+    Operation: (*_CALL, "client_time", "home", "session", "sequence", "riders"),
     Request: ("kind", "client", "session", "operation", "views", "evidence"),
 }
 

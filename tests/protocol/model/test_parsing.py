@@ -57,6 +57,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import Code, Credentials, Operation, parse_operation_untrusted
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.read_leases import GRANT, LEASES_MAX
+from qunfs.protocol.model.riders import name_of
 from tests.simulation.scripted import altered
 from tests.support.records import history_of, timestamp
 
@@ -74,6 +75,7 @@ VIEWS = (
 )
 REQUEST = Request(Kind.METHOD, 4, b"s" * 16, OPERATION, VIEWS, (ObjectHistorySet(B, ((HISTORY, 0b100000),)),))
 COLUMN = bytes(MAC_BYTES * 11)
+FRONT = altered(OPERATION, objects=(A,), types=("ledger",), riders=name_of(3, OPERATION))
 
 TO_SERVER: list[ToServer] = [
     Query((QueryItem((A, B), (b"", b"h" * 16), OPERATION.wire, LT.pack() * 2, True, False), QueryItem((B,), (b"",)))),
@@ -86,6 +88,7 @@ TO_SERVER: list[ToServer] = [
     AskTurns((B, A), True),
     Enqueue((A, B), (1 << 64) - 1, 2, 150),
     JointEnqueue(Enqueue((A, B), 7, 2, 150), (7, 1 << 40)),
+    JointEnqueue(Enqueue((A,), 7, 2, 150), (), OPERATION),
     Watch(A, b"name"),
     LeaseRenewal(3),
     LeaseRenewal(3, 1.5, True),
@@ -137,8 +140,8 @@ def test_the_body_of_an_update_s_reply_is_msgpack_of_its_fields(reply: UpdateRep
     assert reply.pack(7) == BODY_HEADER.pack(Type.UPDATE_REPLY, 7, len(body)) + body + vectors
 
 
-def _update_payload() -> bytes:
-    return pack_update(7, pack_update_body(REQUEST), COLUMN)
+def _update_payload(update: Operation = OPERATION) -> bytes:
+    return pack_update(7, pack_update_body(altered(REQUEST, operation=update)), COLUMN)
 
 
 @pytest.mark.parametrize("message", TO_SERVER, ids=lambda m: type(m).__name__)
@@ -193,6 +196,32 @@ def test_a_waiter_names_a_few_objects_in_order_and_no_negative_number(fields: tu
         parse_to_server_untrusted(HEADER.pack(Type.ENQUEUE, 7) + msgpack.packb(fields), 4)
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [
+        ((B,), 1, 1, 1, OPERATION.wire),
+        ((A, B), 1, 1, 1, OPERATION.wire),
+        ((A,), 1, 1, 1, OPERATION.wire, 1),
+        ((A,), 1, 1, 1, 1, OPERATION.wire),
+        ((A,), 1, 1, 1, OPERATION.wire[:20]),
+        ((A,), 1, 1, 1, b""),
+    ],
+    ids=["another object", "two objects", "then a ticket", "after a ticket", "cut short", "empty"],
+)
+def test_an_offer_is_one_whole_update_that_waits_for_its_session_object(fields: tuple[object, ...]) -> None:
+    with pytest.raises(MalformedMessage):
+        parse_to_server_untrusted(HEADER.pack(Type.ENQUEUE, 7) + msgpack.packb(fields), 4)
+
+
+def test_riders_survive_the_wire_and_do_not_fill_the_cache_of_headers() -> None:
+    request = parse_to_server_untrusted(_update_payload(FRONT), 4)[1].request
+    assert (request.operation.objects, request.operation.riders) == ((A,), FRONT.riders)
+    assert [view.obj for view in request.views] == [A, B]
+    assert not any(header.riders for header in operation._headers.values())
+    with pytest.raises(MalformedMessage):
+        parse_to_server_untrusted(_update_payload(altered(FRONT, riders=b"")), 4)
+
+
 @pytest.mark.parametrize("time_us", [-1, 1 << 63, 1.5, None])
 def test_clocks_show_times(time_us: object) -> None:
     with pytest.raises(MalformedMessage):
@@ -218,6 +247,7 @@ def test_a_lease_notice_has_whole_leases_and_not_too_many(fields) -> None:
 # ---- fuzz
 
 PAYLOADS = [_update_payload(), *[m.pack(7) for m in TO_SERVER], *[r.pack(9) for r, _ in REPLIES]]  # type: ignore[union-attr]
+PAYLOADS += [_update_payload(FRONT), FRONT.wire]
 OBJECTS = [*[objects for _, objects in REPLIES], ()]
 VALUES = st.recursive(
     st.none()
@@ -272,12 +302,13 @@ def test_changed_bytes(payload: bytes, data: st.DataObject) -> None:
 
 
 @pytest.mark.full
-@given(st.lists(VALUES, min_size=6, max_size=6), st.data())
+@given(st.lists(VALUES, min_size=9, max_size=9), st.data())
 def test_operations_of_odd_headers(odd: list[object], data: st.DataObject) -> None:
-    """Types, method, version, uid, gid and groups of any type and size: refused, or read as they are."""
-    fields = [OPERATION.types, OPERATION.method, OPERATION.version, *OPERATION.credentials]
-    for place in data.draw(st.sets(st.integers(0, 5), max_size=2)):
+    """Types, method, version, credentials, leases and riders of any type and size: refused, or read as they are."""
+    fields = [OPERATION.types, OPERATION.method, OPERATION.version, *OPERATION.credentials, b"", b"", FRONT.riders]
+    for place in data.draw(st.sets(st.integers(0, 8), max_size=2)):
         fields[place] = odd[place]
+    fields = fields[: data.draw(st.integers(6, 9))]
     packed: bytes = msgpack.packb(fields)
     once = operation._FIXED.pack(5, A, b"s" * 16, 9, len(packed), 2)
     wire = once + packed + A.to_bytes(8, "big") + B.to_bytes(8, "big") + b"x"
@@ -286,7 +317,8 @@ def test_operations_of_odd_headers(odd: list[object], data: st.DataObject) -> No
         assert parsed.wire == wire
         assert (parsed.objects, parsed.argument) == ((A, B), b"x")
         told = (parsed.types, parsed.method, parsed.version, *parsed.credentials)
-        assert told == msgpack.unpackb(packed, use_list=False)
+        told += (parsed.lease, parsed.passes, parsed.riders)
+        assert told[: len(fields)] == msgpack.unpackb(packed, use_list=False)
 
 
 @pytest.mark.parametrize(
