@@ -24,6 +24,7 @@ _WORKLOADS: Final = {
     "ledgers": 10,
     "files": 7,
     "receipts": 4,
+    "crowd": 4,
     "disks": 9,
     "burials": 4,
     "delegations": 4,

@@ -153,6 +153,9 @@ class ClientNode:
         with self.world.effects.at_client(self.client, server, payload):
             self.client.receive(server, bytes(payload), self.now())
 
+    def _transmit(self, link: Link, payload: bytes) -> None:
+        self.world.network.send(link, self, payload)
+
     def _settle(self) -> None:
         """Send what is to be sent, hand out completions, and wake up in time."""
         while True:
@@ -163,7 +166,7 @@ class ClientNode:
                     return
                 link = self._links.get(server)
                 if link is not None:
-                    self.world.network.send(link, self, payload)
+                    self._transmit(link, payload)
             if not completions:
                 break
             for completion in completions:
@@ -194,6 +197,10 @@ class ClientNode:
         else:
             self._told(done, result[0].value if isinstance(result, list) else result)
         self.world.clock.after(self.chance.expovariate(1 / self.world.think_s), self._next)
+
+    def _forget(self, ticket: int) -> None:
+        """Stop waiting for an operation, which stays unanswered."""
+        del self._waiting[ticket]
 
     def _refused(self, done: Done, error: Exception) -> None:
         raise Violation(f"{self.address} was refused {done.what} {done.name!r}: {error}")

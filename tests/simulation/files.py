@@ -125,6 +125,10 @@ class FilesClient(ClientNode):
         ticket = self.ask_update(asked) if isinstance(asked, Call) else self.ask_queries(asked)
         self._running[ticket] = (procedure, running, asked)
 
+    def _forget(self, ticket: int) -> None:
+        _, running, _ = self._running.pop(ticket)
+        running.close()
+
     def _complete(self, completion: Completion) -> None:
         procedure, running, asked = self._running.pop(completion.ticket)
         self.done += 1

@@ -48,7 +48,7 @@ class FilesRogue(Rogue):
         )
         session = self._more.choice(self._sessions)
         sequence = 1 + len(self._operations)
-        operation = _operation(method, named, argument, self.world.clock.wall_ns(), named[0], session, sequence)
+        operation = file_operation(method, named, argument, self.world.clock.wall_ns(), named[0], session, sequence)
         self._operations.append(operation)
         return operation
 
@@ -110,7 +110,7 @@ class FilesRogue(Rogue):
         return "attr.setattr", (file,), (changes_of(sattr3(mode=mode)), None), kind, (file, mode), 0
 
 
-def _operation(
+def file_operation(
     method: str, objects: tuple[int, ...], argument: Any, time: int, home: int, session: bytes, sequence: int
 ) -> Operation:
     named = tuple(sorted(objects))

@@ -51,6 +51,7 @@ class Journal:
         self.operations: list[Done] = []
         self._attempts: list[Done] = []
         self.seen: Counter[str] = Counter()
+        self.searched_max = SEARCHED_MAX
 
     def begin(self, name: bytes, what: str, objects: tuple[int, ...], now: float) -> Done:
         """An operation is submitted."""
@@ -147,7 +148,7 @@ class Journal:
             if done.ended is not None or done.what == "increment" or done.name in left
         ]
         self.seen["longest history searched"] = 0
-        if len(history) > SEARCHED_MAX:
+        if len(history) > self.searched_max:
             self.seen["histories too long to search"] += 1
             return
         found = check(simulated, history, {obj: state or None for obj, state in final.items()})

@@ -16,6 +16,7 @@ from typing import Final, Self
 from qunfs.base.garbage_collection import collect_rarely
 from tests.simulation.boots import BootsWorld
 from tests.simulation.clocks import ClocksWorld
+from tests.simulation.crowd import with_crowd
 from tests.simulation.damage import DamageWorld
 from tests.simulation.damage_combined import CorrectedDamage, DistantDamage, IdleDamage, LeasedDamage, ReapedDamage
 from tests.simulation.delegations import DelegationsWorld
@@ -44,6 +45,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "ledgers": World,
     "files": FilesWorld,
     "receipts": ReceiptsWorld,
+    "crowd": with_crowd,
     "siege": SiegeWorld,
     "snapshots": SnapshotWorld,
     "disks": DisksWorld,

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from tests.simulation.crowd_adversaries import FRONTS, WAITERS
 from tests.simulation.effects import EFFECTIVE, TOLD
 from tests.simulation.liars import PERSONAS, VICES
 from tests.simulation.runner import Outcome
@@ -100,6 +101,12 @@ _OF_RECEIPTS: Final = (
     "first answers given again",
     "receipts found after a refusal",
 )
+_OF_CROWDS: Final = (
+    *("rides", "riders with a new object", "groups", "client crashes", "cancellations", "ambushes"),
+    *("failures after an offer", "offers refused", "offers cancelled", "answers after an offer was given up"),
+    *(f"malevolent fronts: {how}" for how in FRONTS),
+    *(f"malevolent waiters: {how}" for how in WAITERS),
+)
 _OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "liars replaced", "taken over")
 _OF_DAMAGE: Final = (
     *("rows damaged", "damage on more than t servers beside b liars", "damage_repairs", "taken over"),
@@ -166,6 +173,7 @@ PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
     "receipts": _OF_RECEIPTS,
+    "crowd": _OF_CROWDS,
     "siege": (),
     "snapshots": (),
     "disks": _OF_DISKS,
@@ -234,6 +242,10 @@ LIES: Final = {
     "files": _COMMON,
     "receipts": ("forge", "answer", "claim", "rogue purposeful"),
     "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege", "rogue enqueue"),
+    "crowd": (
+        *("false refusals", "false rides", "false lists"),
+        *("rogue front", "rogue replay front", "rogue waiter", "rogue ambush"),
+    ),
     "snapshots": ("twins",),
     "disks": (*_COMMON, *OF_THE_PAST),
     "distant": (),

@@ -67,6 +67,7 @@ class World:
     ROGUE: type[Rogue] = Rogue
     LIAR: type[Liar] = Liar
     SERVER: type[BenignServer] = BenignServer
+    ORACLES: type[Oracles] = Oracles
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         sizes = f"{plan.levels}" if plan.levels else f"{plan.b} {plan.t}"
@@ -106,7 +107,7 @@ class World:
         self.objects = sorted(self.ledgers + self.counters)
 
     def _make_oracles(self) -> None:
-        self.oracles = Oracles(self.quorums, self.objects, self._choose_liars())
+        self.oracles = self.ORACLES(self.quorums, self.objects, self._choose_liars())
         self.journal = Journal(self.oracles, self.counters)
 
     def _choose_liars(self) -> list[int]:
