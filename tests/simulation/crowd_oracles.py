@@ -97,7 +97,7 @@ class CrowdOracles(Oracles):
 
     def _establish(self, record: Candidate) -> None:
         super()._establish(record)
-        riders = self.updates.get(record.src, ())[1:]
+        riders = self.run_in.get(record.src, ())[1:]
         self.seen["most riders"] = max(self.seen["most riders"], len(riders))
         self.seen["riders with a new object"] += sum(len(rider.operation.objects) > 1 for rider in riders)
         for sent in self.effective_in(record.src):

@@ -28,7 +28,7 @@ def record(world: World, value: Candidate) -> str:
         return "ZERO"
     on = " ".join(f"{world.name_of(o)}<-{short(value.conditioned_on(o))}" for o in value.objects)
     again = "" if value.starts_segment or value.kind is not Kind.COPY else f" segment {short(value.src)}"
-    riders = "".join(f", c{client} rides" for client, _ in world.oracles.updates.get(value.lt, ())[1:])
+    riders = "".join(f", c{client} rides" for client, _ in world.oracles.run_in.get(value.lt, ())[1:])
     return f"{value.kind.name} {short(value.lt)} by c{value.lt.client} {on}{again}{riders}"
 
 
