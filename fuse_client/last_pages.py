@@ -20,6 +20,7 @@ import logging
 import subprocess
 import sys
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache
 from mmap import PAGESIZE
 from pathlib import Path
@@ -44,7 +45,6 @@ _SIGHTINGS_BEFORE_PROBE: Final = 3
 type _Writer = Callable[[], Answer[int]]
 
 
-@cache
 def wipes() -> bool:
     """Return False if the kernel has been seen to keep what a write adds during a write-back.  This blocks."""
     try:
@@ -53,6 +53,12 @@ def wipes() -> bool:
         log.warning("assuming that the kernel wipes writes to mapped pages, since the trial failed: %s", error)
         return True
     return left != b"+"
+
+
+@cache
+def _trial() -> Future[bool]:
+    """Return the future result of :func:`wipes`, which the first call starts."""
+    return ThreadPoolExecutor(1).submit(wipes)
 
 
 class LastPage:
@@ -78,7 +84,8 @@ class LastPage:
         """Drop the page, given a lower bound on the kernel's size.  With None, only record that a call begins."""
         if self.is_cached and size is not None:
             sightings = self._sightings
-            if sightings < _SIGHTINGS_BEFORE_PROBE or await trio.to_thread.run_sync(wipes):
+            # The trial takes far longer than a drop, and the writer may hold a lock that other mounts wait for.
+            if sightings < _SIGHTINGS_BEFORE_PROBE or not _trial().done() or _trial().result():
                 with may_give_up():
                     await to_kernel.send(drop_pages(self._object, size - size % PAGESIZE))
             if self._sightings == sightings:
@@ -110,5 +117,5 @@ class LastPage:
 
 
 async def _fail_if_kernel_wipes(code: int) -> None:
-    if await trio.to_thread.run_sync(wipes):
+    if await trio.to_thread.run_sync(_trial().result):
         raise OSError(code, _LOST)

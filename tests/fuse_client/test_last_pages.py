@@ -2,6 +2,7 @@
 
 import errno
 import os
+from concurrent.futures import Future
 from mmap import PAGESIZE
 
 import pytest
@@ -17,6 +18,14 @@ from tests.support.file_layers import blocks, mount
 from tests.support.syscalls import refused
 
 __all__ = ["blocks", "mount"]
+
+
+def end_trial(monkeypatch, wipes):
+    """With None, the trial of the kernel never ends."""
+    trial = Future()
+    if wipes is not None:
+        trial.set_result(wipes)
+    monkeypatch.setattr(last_pages, "_trial", lambda: trial)
 
 
 class Log:
@@ -62,7 +71,7 @@ class Log:
 @pytest.fixture(params=[False, True], ids=["local", "replicated"])
 async def log(request, mount, monkeypatch):
     monkeypatch.setattr(kernel_caches, "MAY_WIPE", True)
-    monkeypatch.setattr(last_pages, "wipes", lambda: True)
+    end_trial(monkeypatch, True)
     monkeypatch.setattr(current, "cached_ends", type(current.cached_ends)())
     one = mount(request.param)
     await one.put(obj := await one.create(), b"old")
@@ -83,9 +92,9 @@ async def test_a_call_first_drops_the_last_page_if_that_may_be_cached(log):
     assert log.drops[1:] == [drop_pages(log.object, PAGESIZE)]
 
 
-@pytest.mark.parametrize(("wipes", "drops"), [(True, 10), (False, 1)])
+@pytest.mark.parametrize(("wipes", "drops"), [(True, 10), (None, 10), (False, 1)])
 async def test_only_a_kernel_that_wipes_gets_drops_again_and_again(log, monkeypatch, wipes, drops):
-    monkeypatch.setattr(last_pages, "wipes", lambda: wipes)
+    end_trial(monkeypatch, wipes)
     for _ in range(10):
         await log.pages.read(log.handle, 0, PAGESIZE)
         await log.begin_call()
@@ -161,7 +170,7 @@ async def test_a_write_back_during_an_overwrite_causes_no_error(log):
 
 @pytest.mark.parametrize("record", [bytes(3), b"new"])
 async def test_a_kernel_that_does_not_wipe_gets_no_error_and_its_pages_are_believed(log, monkeypatch, record):
-    monkeypatch.setattr(last_pages, "wipes", lambda: False)
+    end_trial(monkeypatch, False)
     await log.write_back(b"Old")
     await log.write(3, record)
     await log.write_back(b"OLd")
@@ -175,7 +184,7 @@ async def test_a_kernel_that_does_not_wipe_gets_no_error_and_its_pages_are_belie
 )
 def test_only_a_trial_that_keeps_its_byte_clears_the_kernel(monkeypatch, command, wipes):
     monkeypatch.setattr(last_pages, "_PROBE", command)
-    assert last_pages.wipes.__wrapped__() is wipes
+    assert last_pages.wipes() is wipes
 
 
 async def test_zeros_that_are_added_between_write_backs_cause_no_error(log):

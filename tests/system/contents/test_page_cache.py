@@ -147,16 +147,24 @@ def notifier_writes(top):
 def test_writes_at_the_end_need_no_notifications(patient, paths, mode, size):
     if mode == "rb+" and size % PAGE and MAY_WIPE and wipes():
         pytest.skip("on this kernel, a write must drop a last page that has been read")
-    pieces = [os.urandom(size) for _ in range(100)]
-    with open(patient / paths[0].name, mode, 0) as file:
-        file.seek(0, os.SEEK_END)
-        file.write(padding := bytes(-len(OLD) % PAGE))  # The kernel would split whole pages that are not aligned.
+    pieces = []
+
+    def needs_few_notifications():
         before = notifier_writes(patient)
-        for number, piece in enumerate(pieces):
+        for number in range(100):
+            pieces.append(piece := os.urandom(size))
             file.write(piece)
             if file.readable() and not number % 10:
                 assert os.pread(file.fileno(), size, file.tell() - size) == piece
-        assert notifier_writes(patient) - before < 10
+        return notifier_writes(patient) - before < 10
+
+    with open(patient / paths[0].name, mode, 0) as file:
+        file.seek(0, os.SEEK_END)
+        file.write(padding := bytes(-len(OLD) % PAGE))  # The kernel would split whole pages that are not aligned.
+        if not needs_few_notifications():
+            assert mode == "rb+"
+            assert size % PAGE
+            eventually(needs_few_notifications)  # The mount drops the last page until it has tried out the kernel.
     assert paths[1].read_bytes() == OLD + padding + b"".join(pieces)
 
 
