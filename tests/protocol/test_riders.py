@@ -540,6 +540,22 @@ def test_an_offer_that_was_given_up_never_runs_after_a_later_update(later: Call)
     assert Status.ACCEPTED not in caller.ambush()
 
 
+def test_an_offer_that_was_given_up_is_cancelled_once_the_rights_are_back() -> None:
+    stage, caller = _waiting(late_for=ALL)
+    stage.leave(FRONT)
+    caller.client.cancel(caller.ticket, stage.now)
+    rights = stage.rights[CALLER]
+    later = appending([OTHER, HOME], b"later")
+    stage.rights[CALLER] = READ_ONLY
+    caller.ticket = caller.client.submit_update(replace(later, home=OTHER), stage.now)
+    with pytest.raises(OperationRefused):
+        caller.result()
+    stage.rights[CALLER] = rights
+    caller.ticket = caller.client.submit_update(replace(later, home=OTHER), stage.now)
+    caller.result()
+    assert Status.ACCEPTED not in caller.ambush()
+
+
 def test_a_refusal_stays_a_refusal() -> None:
     stage = Stage()
     stage.rights[CALLER] = READ_ONLY

@@ -112,6 +112,13 @@ class Superseded(OperationRefused):
         return "replicas refused the operation: stale"
 
 
+class Forgotten(OperationRefused):
+    """An update is older than what its session object remembers, so no attempt at it will run any more."""
+
+    def __str__(self) -> str:
+        return "the update is too old: the replicas no longer know whether it has run"
+
+
 _MINUTE_S = 60.0
 """A clock difference, in seconds, that is too small for any replica to refuse."""
 _ADMITTED_S = DEFAULT_LIMITS.client_time_window_ns / 1e9

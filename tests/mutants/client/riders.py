@@ -425,8 +425,8 @@ def _cancels_only(is_wanted: Callable[[bool], bool]) -> None:
         begun[id(context)] = context.sequence
         return real(context, *args, **kwargs)
 
-    def cancelling(real, context, home):
-        return real(context, home) if is_wanted(context.sequence > begun[id(context)]) else iter(())
+    def cancelling(real, context, *args):
+        return real(context, *args) if is_wanted(context.sequence > begun[id(context)]) else iter(())
 
     wrap(update.update, noting)
     wrap(update._cancel_offer, cancelling)
