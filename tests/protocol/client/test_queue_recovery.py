@@ -100,11 +100,11 @@ def turns(site):
         site.carry(server, Origin(False, 99, 1), AskTurns((FOUGHT_FOR,), True).pack(0))
 
 
-def seeds(in_ci, total):
-    return [pytest.param(seed, marks=() if seed < in_ci else pytest.mark.long) for seed in range(total)]
+def seeds(in_ci, total, also=()):
+    return [pytest.param(seed, marks=() if seed < in_ci or seed in also else pytest.mark.long) for seed in range(total)]
 
 
-@pytest.mark.parametrize("seed", seeds(5, 30))
+@pytest.mark.parametrize("seed", seeds(5, 30, also=[13]))  # In that one, floors from turns would renew the turns.
 def test_a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance(seed):
     chance = Random(seed)
     site = Site(seed, chance.choice((0.02, 0.04)))
@@ -121,7 +121,8 @@ def test_a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance(seed):
     site.run(15)
     rate_after, longest_after_s = site.measure(3)
     assert rate_after > 0.85 * rate > 0
-    assert longest_after_s < 1.5 * longest_s
+    # A waiter that misses a shared record waits twice as long as the others, but no longer than if none were shared.
+    assert longest_after_s < 1.5 * max(longest_s, mounts * site.round_trip)
     assert not site.replicas[0]._contention.turns.contests
 
 
