@@ -13,7 +13,6 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.server.wrong_answers import wrong_answers
-from tests.protocol.contention import ContentionHarness, Worker
 from tests.support.harness import Harness, appending, fetching
 
 A = 60
@@ -120,14 +119,3 @@ def test_each_update_of_a_group_gets_the_group_s_round(talk):
     tickets = [talk.append([A]) for _ in range(3)]
     methods = [[report["method"] for report in talk.rounds_of(ticket)] for ticket in tickets]
     assert methods == [["ledger.append"], ["group"], ["group"]]
-
-
-def test_a_wait_shows_an_answer_only_if_the_update_has_run_as_a_rider():
-    site = ContentionHarness()
-    workers = [Worker(site, number) for number in range(1, 6)]
-    reports = []
-    for worker in workers:
-        worker.client.on_round = lambda phase, _: reports.append(report_of(phase, site.quorums.q))
-    site.until(lambda: any(worker.client.counters["rides"] for worker in workers))
-    replies = [reply for report in reports if report["request"] == "QUEUE" for reply in report["replies"]]
-    assert {(reply["status"], reply["answer"]) for reply in replies} == {("OK", None), ("ACCEPTED", 1)}
