@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.host import mounts, processes
-from tests.support.programs import eventually, stopped
+from tests.support.programs import eventually, needs, stopped
 from tests.support.replicated_cluster import TIMEOUT_S, opened, running
 
 pytestmark = pytest.mark.full
@@ -62,6 +62,7 @@ def notifying(machines, client):
         processes.wait_gone([pid], TIMEOUT_S)
 
 
+@needs("ss")
 @pytest.mark.parametrize("has_read_the_request", [False, True])
 def test_it_ends_and_frees_its_programs(machines, has_read_the_request):
     name = f"file {has_read_the_request}"
