@@ -181,7 +181,7 @@ def delays_only_add_up() -> None:
     wrap(Place._count_delay, growing)
 
 
-@mutant("updates ahead excuse a delay", QUEUE, f"{CROWD}::test_a_crowd_shares_about_one_update_per_round_trip[30-1.0]")
+@mutant("updates ahead excuse a delay", QUEUE, f"{CROWD}::test_a_large_crowd_that_shares_no_records_takes_no_turns")
 def nothing_excuses_a_delay() -> None:
     """Every large crowd takes turns."""
     wrap(queueing._fair_trips, lambda real, _: real(0))

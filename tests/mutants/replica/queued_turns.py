@@ -40,7 +40,11 @@ def joint_tickets_are_believed() -> None:
     wrap(ContentionQueue._rank_on, lambda real, *given: real(*given)[1:])
 
 
-@mutant("missing places cause turns", QUEUE, f"{CROWD}a_crowd_has_its_speed_and_waits_back_15_s_after_a_disturbance[3]")
+@mutant(
+    "missing places cause turns",
+    QUEUE,
+    "tests/protocol/client/test_queueing.py::test_a_client_asks_for_turns_if_half_the_replicas_give_it_no_place",
+)
 def half_a_queue_will_do() -> None:
     """Mounts that share keys stay in debt at some replicas, at half their speed."""
     returns(_QueueWait.lacks_places, False)
