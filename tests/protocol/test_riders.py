@@ -19,6 +19,7 @@ from qunfs.protocol.model.messages import AskTurns, Enqueue, JointEnqueue, Query
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Operation
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.private_ids import HASH_BITS, PRIVATE_RANGES
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, PROTOCOL_END, RIDERS
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.riders import BEFORE_NAMES, RIDERS_MAX, can_share_record, name_of, object_in, split_names
@@ -579,6 +580,18 @@ def test_some_updates_wait_without_an_offer(update: str) -> None:
     caller = Caller(Stage(), replace(appending([HOME], b"caller"), **fields), **options)
     caller.step()
     assert (caller.client.counters["waits in queue"], caller.offers) == (1, [])
+
+
+def test_an_update_that_may_create_its_private_session_object_is_not_offered() -> None:
+    """The no-op could not cancel it."""
+    private = PRIVATE_RANGES[0] << HASH_BITS | HOME
+    stage = Stage()
+    stage.join(LAST, ticket=0, obj=private)
+    caller = Caller(stage, appending([private], b"caller", fresh=[private]), queues=False)
+    while not caller.client.counters["waits in queue"]:
+        caller.step()
+    caller.step()
+    assert caller.offers == []
 
 
 @pytest.mark.parametrize("accepting", [0, 3])

@@ -234,7 +234,7 @@ class Crowd(World):
         return self.ledgers[0]
 
     def _make_objects(self) -> None:
-        self.objects = self.ledgers = sorted(self.chance.getrandbits(61) + 1 for _ in range(2))
+        self.objects = self.ledgers = sorted(self.chance.getrandbits(60) + 1 for _ in range(2))  # Not private ids.
         self.counters = []
 
     def _make_weather(self) -> None:

@@ -104,6 +104,16 @@ def numbered_updates_are_offered() -> None:
     wrap(_UpdateAttempts._may_offer, lambda real, self, op: real(_with_call(self, sequence=0), op))
 
 
+@mutant(
+    "an update that the no-op cannot cancel is not offered",
+    RIDERS,
+    f"{TESTS}::test_an_update_that_may_create_its_private_session_object_is_not_offered",
+)
+def private_homes_are_offered() -> None:
+    """An update creates its object after its caller was told of a failure."""
+    returns(update._may_begin_private_home, False)
+
+
 def _with_call(attempts: _UpdateAttempts, **fields: Any) -> Altered:
     return Altered(attempts, call=replace_fields(attempts.call, **fields))
 
