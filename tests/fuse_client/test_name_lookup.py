@@ -150,6 +150,26 @@ async def test_a_name_is_not_looked_up_only_if_an_exclusive_create_follows(
         assert (await site.mount.lookup(top, b"theirs", site.user)).st_ino == theirs
 
 
+@pytest.mark.parametrize("way_around", [None, "a subdirectory", "a delegation"])
+async def test_an_open_asks_for_a_busy_directory_only_if_it_could_get_around_its_mode(site, monkeypatch, way_around):
+    top = await busy_directory(site, 1)
+    if way_around == "a subdirectory":
+        await site.tree(top, b"sub", 0)
+    await site.stat(ROOT, b"t")
+    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
+    site.call = OPEN
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    if way_around == "a delegation":
+        monkeypatch.setattr(site.mount._files.write_back, "lease", lambda: b"lease")
+    site.core.calls.clear()
+    entry = await site.mount.lookup(ROOT, b"t", site.user)
+    if way_around:
+        assert entry.st_mode & 0o777 == 0o600
+    else:
+        assert site.asked() == {}
+        assert await errno_of(site.mount.lookup(top, b"f0", site.user)) == errno.EACCES
+
+
 async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     assert await mode_after_chmod(site, 0o700, 0o600, is_listing=False) == 0o600
