@@ -158,6 +158,7 @@ async def test_an_open_asks_for_a_busy_directory_only_if_it_could_get_around_its
     await site.stat(ROOT, b"t")
     await site.other.setattr(OWNER, top, sattr3(mode=0o600))
     site.call = OPEN
+    site.mount._service.is_crowded = lambda _: True
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     if way_around == "a delegation":
         monkeypatch.setattr(site.mount._files.write_back, "lease", lambda: b"lease")
