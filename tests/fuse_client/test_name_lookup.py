@@ -171,6 +171,22 @@ async def test_an_open_asks_for_a_busy_directory_only_if_it_could_get_around_its
         assert await errno_of(site.mount.lookup(top, b"f0", site.user)) == errno.EACCES
 
 
+async def test_an_open_that_has_passed_a_cached_mode_gets_no_former_subdirectory(site, monkeypatch):
+    elsewhere = await site.tree(ROOT, b"elsewhere", 0)
+    top = await busy_directory(site, 0)
+    await site.tree(top, b"sub", 0)
+    await site.stat(top, b"sub")
+    await site.other.rename(OWNER, top, b"sub", elsewhere, b"sub")
+    await site.stat(ROOT, b"t")
+    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
+    site.call = OPEN
+    site.mount._service.is_crowded = lambda obj: obj == top
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    assert (await site.mount.lookup(ROOT, b"t", site.user)).st_mode & 0o777 == 0o755
+    for _ in range(2):  # The kernel repeats a LOOKUP that has failed to revalidate a name.
+        assert await errno_of(site.mount.lookup(top, b"sub", site.user)) == errno.EACCES
+
+
 async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     assert await mode_after_chmod(site, 0o700, 0o600, is_listing=False) == 0o600

@@ -46,6 +46,16 @@ def opens_take_any_cached_mode() -> None:
     returns(name_lookup.NameLookup._is_searched_anew, True)
 
 
+@mutant(
+    "a refused lookup gives no former subdirectory",
+    NAMES,
+    f"{LOOKUPS}an_open_that_has_passed_a_cached_mode_gets_no_former_subdirectory",
+)
+def former_subdirectories_are_known() -> None:
+    """An open follows an outdated name, through a directory that another mount has closed."""
+    returns(name_lookup.NameLookup._has_lost_subdirectories, False)
+
+
 @mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")
 def leased_names_take_modes_that_refuse() -> None:
     """An open fails with EACCES after another mount has granted the right."""
