@@ -111,7 +111,7 @@ class SmallFilePrefetcher:
             if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
                 self._misses[directory] = (_MISSES, now)
                 self._has_hit = False
-                self._start(_run_job, self._list, directory, who)
+                self._start(run_prefetch, self._list, directory, who)
 
     async def _list(self, directory: int, who: Credentials) -> None:
         """List a directory whose files are being read by name, and prefetch them.
@@ -132,10 +132,11 @@ class SmallFilePrefetcher:
                 names.append(name)
                 self._budget -= max(size, _CHARGED_MIN)
         for first in range(0, len(names), _BATCH_BLOCKS):
-            self._start(_run_job, self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S)
+            self._start(run_prefetch, self._store.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S)
 
 
-async def _run_job[*Ts](job: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
+async def run_prefetch[*Ts](job: Callable[[*Ts], Awaitable[object]], *arguments: *Ts) -> None:
+    """Run a job that fetches ahead of need.  Its failure is ignored, since whoever needs the data asks again."""
     runs_concurrently.set(True)
     with suppress(QunfsError, OSError):  # OSError means that a soft mount timed out.
         await job(*arguments)
