@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from qunfs.maintenance.scan.replica_status import UPDATES, ReplicaStatus
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.classify import Request
@@ -162,6 +163,13 @@ def test_riders_run_after_the_front_in_the_order_of_their_names() -> None:
     rides = [stage.reply(client).results[0].followed for client in (4, RIDER)]
     assert [(ride.obj, unpack(ride.answer)) for ride in rides] == [(NEW, ("ok", (1, 0))), (HOME, ("ok", (2,)))]
     assert {ride.lt for ride in rides} == {stage.history(0, HOME).head.lt}
+
+
+def test_a_status_counts_riders_among_the_updates() -> None:
+    stage = Stage()
+    stage.run(stage.offer(), stage.offer(client=4))
+    status = ReplicaStatus(stage.replicas[0].counters)
+    assert sum(map(status.count, UPDATES)) == 3
 
 
 def test_a_rider_is_remembered_in_the_session_of_its_own_client() -> None:
@@ -451,6 +459,23 @@ def test_the_front_goes_alone_after_a_rider_has_failed() -> None:
     assert stage.reply(RIDER).results[0].followed is None
 
 
+def test_the_time_without_riders_doubles_with_each_failure_until_a_success() -> None:
+    failures = 0
+    alone_s = []
+    for condition in [(7,), (7,), (7,), None, (7,)]:
+        stage, caller = _waiting()
+        context = caller.client._context
+        context.rider_failures = failures  # Each attempt has a new stage, so that the queue has the same order.
+        stage.offer(stage.update(b"", argument=pack((b"rider", condition))))
+        stage.join(LAST, FAR)
+        stage.leave(FRONT)
+        called_at = stage.now
+        caller.result()
+        failures = context.rider_failures
+        alone_s.append(max(0, context.alone_until - called_at))
+    assert alone_s == pytest.approx([0.25, 0.5, 1, 0, 0.25])
+
+
 @pytest.mark.parametrize("parts", [[range(4)], [range(3), range(3, 6)]], ids=["too few", "two records"])
 def test_a_ride_counts_only_if_a_quorum_has_run_it_in_one_record(parts: list[range]) -> None:
     stage, caller = _waiting()
@@ -554,6 +579,20 @@ def test_an_offer_that_was_given_up_is_cancelled_once_the_rights_are_back() -> N
     stage.rights[CALLER] = rights
     caller.ticket = caller.client.submit_update(replace(later, home=OTHER), stage.now)
     caller.result()
+    assert Status.ACCEPTED not in caller.ambush()
+
+
+def test_an_offer_that_its_session_has_superseded_holds_up_no_later_update() -> None:
+    stage, caller = _waiting(late_for=ALL)
+    stage.leave(FRONT)
+    caller.client.cancel(caller.ticket, stage.now)
+    offer = caller.offers[0]
+    newer = stage.update(b"newer", session=offer.session, sequence=offer.sequence + 1)
+    assert stage.send(CALLER, newer, (HOME,), ALL) == [Status.ACCEPTED] * 6
+    caller.ticket = caller.client.submit_update(appending([HOME], b"later"), stage.now)
+    assert caller.result() == ("ok", (1,))
+    assert VOID in caller.methods
+    assert not caller.client._context.offers
     assert Status.ACCEPTED not in caller.ambush()
 
 

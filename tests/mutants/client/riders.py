@@ -4,11 +4,13 @@ from collections.abc import Callable
 from dataclasses import replace as replace_fields
 from typing import Any
 
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.client import update
 from qunfs.protocol.client.queueing import Place, _QueueWait
 from qunfs.protocol.client.update import _UpdateAttempts
 from qunfs.protocol.model import parsing
 from qunfs.protocol.model.disk_space import SpaceLevel
+from qunfs.protocol.model.errors import OperationRefused, Superseded
 from qunfs.protocol.model.methods import MethodClass, Registry
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.riders import can_share_record, name_of, other_object, split_names
@@ -17,6 +19,7 @@ from qunfs.protocol.replica.contention_control import ContentionControl
 from qunfs.protocol.replica.contention_queue import ContentionQueue
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.state_machine import Replica
+from qunfs.protocol.replica.time_slicing import Turns
 from tests.mutants.client._patches import always, leaves_unchanged, with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -34,6 +37,7 @@ UNOFFERED = f"{TESTS}::test_some_updates_wait_without_an_offer"
 UNLISTED = f"{TESTS}::test_a_call_lists_no_offer_of_a_confined_client_and_none_that_has_failed"
 ONE_RECORD = f"{TESTS}::test_a_ride_counts_only_if_a_quorum_has_run_it_in_one_record"
 IN_DOUBT = f"{TESTS}::test_an_offer_in_doubt_never_runs_after_its_caller_is_told_of_a_failure"
+ALONE = f"{TESTS}::test_the_time_without_riders_doubles_with_each_failure_until_a_success"
 NOT_DECLINED = f"{TESTS}::test_a_server_that_has_run_an_offer_has_not_declined_it"
 
 
@@ -466,3 +470,60 @@ def offers_overtake_later_updates() -> None:
 def cancellations_always_succeed() -> None:
     """A caller is told that its update has failed, although it has run."""
     returns(_UpdateAttempts.was_cancelled, True, inside=update._cancel_offer)
+
+
+@mutant(
+    "a superseded offer is dropped",
+    RIDERS,
+    f"{TESTS}::test_an_offer_that_its_session_has_superseded_holds_up_no_later_update",
+)
+def superseded_offers_stay() -> None:
+    """Every later update of the offer's session object is refused."""
+
+    def disguising(real, refusal):
+        return real(OperationRefused(str(refusal)) if isinstance(refusal, Superseded) else refusal)
+
+    wrap(update.unknown_after, disguising)
+
+
+# ---- progress and counts
+
+
+def _keeps_rider_failures(after_success: bool) -> None:
+    """Leave the count of failed riders unchanged after a success, or else after a failure."""
+
+    def keeping(real, context, phase, outcome):
+        failures = context.rider_failures
+        real(context, phase, outcome)
+        if outcome.done == after_success:
+            context.rider_failures = failures
+
+    wrap(update._note_shared_attempt, keeping)
+
+
+@mutant("the time without riders doubles", RIDERS, ALONE)
+def the_time_without_riders_is_fixed() -> None:
+    """A malicious waiter makes each front fail four times a second."""
+    _keeps_rider_failures(after_success=False)
+
+
+@mutant("a success resets the time without riders", RIDERS, ALONE)
+def the_time_without_riders_only_grows() -> None:
+    """Rare failures keep a client from taking riders for seconds each."""
+    _keeps_rider_failures(after_success=True)
+
+
+@mutant(
+    "no floor is set during turns",
+    "qunfs/protocol/replica/contention_queue.py",
+    "tests/protocol/replica/test_contention_queue.py::test_a_client_that_leaves_the_front_gets_no_floor_in_turns",
+)
+def turns_leave_floors() -> None:
+    """Replicas call different clients when the turns are over."""
+    _sees(ContentionQueue._send_back, _turns=Turns())
+
+
+@mutant("riders count as updates", REPLICA, f"{TESTS}::test_a_status_counts_riders_among_the_updates")
+def riders_are_not_counted() -> None:
+    """A status shows too few updates in a crowded directory."""
+    wrap(ReplicaStatus.count, lambda real, status, name: 0 if name == "riders" else real(status, name))

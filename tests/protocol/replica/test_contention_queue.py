@@ -248,6 +248,15 @@ def test_in_turns_a_client_s_connections_queue_and_run_up_no_debt():
     assert not site.replica._contention.queue._repaid_at
 
 
+@pytest.mark.parametrize("has_turns", [False, True])
+def test_a_client_that_leaves_the_front_gets_no_floor_in_turns(has_turns):
+    site = _with_turns() if has_turns else Site()
+    site.join(ONE, 9)
+    site.leave(ONE)
+    site.join(ONE, 1)
+    assert site.replica._contention.queue.fronts[A].rank[0] == (1 if has_turns else 10)
+
+
 def test_turns_on_one_object_do_not_excuse_a_wait_for_another():
     site = _with_turns()
     site.join(TWO, 1, (B,))
