@@ -183,6 +183,8 @@ async def test_an_open_that_has_passed_a_cached_mode_gets_no_former_subdirectory
     site.mount._service.is_crowded = lambda obj: obj == top
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     assert (await site.mount.lookup(ROOT, b"t", site.user)).st_mode & 0o777 == 0o755
+    monkeypatch.setattr(name_lookup, "call_of", caller_syscalls.call_of)
+    await site.other.mkdir(Credentials(0, 0), top, b"new", sattr3())
     for _ in range(2):  # The kernel repeats a LOOKUP that has failed to revalidate a name.
         assert await errno_of(site.mount.lookup(top, b"sub", site.user)) == errno.EACCES
 

@@ -53,7 +53,7 @@ def opens_take_any_cached_mode() -> None:
 )
 def former_subdirectories_are_known() -> None:
     """An open follows an outdated name, through a directory that another mount has closed."""
-    returns(name_lookup.NameLookup._has_lost_subdirectories, False)
+    returns(name_lookup.NameLookup._has_passed, False)
 
 
 @mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")
