@@ -9,6 +9,7 @@ from trio.testing import MockClock
 
 from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from qunfs.maintenance.resize.objects import ObjectMover
+from qunfs.maintenance.scan.throttle import PauseRatio, no_pauses
 from qunfs.objects.ids import ATTRIBUTES_TYPE
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.recheck import CachedAnswer
@@ -139,7 +140,7 @@ class ScriptedResize:
         self.new.now = self.old.now
         trio.run(step, self.way, *arguments, clock=MockClock(autojump_threshold=0))
 
-    def one_pass(self, timeout_s: float = 0.5, rests: float = 0.0) -> None:
+    def one_pass(self, timeout_s: float = 0.5, rests: PauseRatio = no_pauses) -> None:
         self._run(self.mover.one_pass, timeout_s, rests)
 
     def finish(self) -> None:

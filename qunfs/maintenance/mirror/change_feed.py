@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from qunfs.base.formatting import named
-from qunfs.maintenance.scan.throttle import Throttle
+from qunfs.maintenance.scan.throttle import PauseRatio, Throttle, no_pauses
 from qunfs.protocol.model.change_feed_pages import START, ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
@@ -39,10 +39,10 @@ class ChangeFeedReader:
         self.unheard: list[int] = []
         """Servers whose feeds the last call of :meth:`listen` did not read to the end."""
 
-    async def listen(self, ask: Ask, timeout_s: float, rests: float = 0.0) -> None:
+    async def listen(self, ask: Ask, timeout_s: float, rests: PauseRatio = no_pauses) -> None:
         """Read the feeds of a quorum to the end, and the other feeds for up to ``timeout_s`` longer.
 
-        ``rests`` is the ratio of pause time to working time.  Raises LocalError if too few servers reply.
+        ``rests`` gives the ratio of pause time to working time.  Raises LocalError if too few servers reply.
         """
         everyone = (1 << self._quorums.n) - 1
         heard = 0

@@ -4,8 +4,8 @@ A pass reads the change feeds of a quorum.  It queries each object for which mor
 honest one, list a later version than was copied.  Querying ensures that only established versions are copied.  If a
 pass finds no later version, the copy equals the replicated state at the start of the pass.
 
-In the code, ``timeout_s`` is the extra wait for the servers beyond a quorum, and ``rests`` is the ratio of pause time
-to working time.  The version ``DEAD`` stands for an object that is removed for good.
+In the code, ``timeout_s`` is the extra wait for the servers beyond a quorum, and ``rests`` gives the ratio of pause
+time to working time.  The version ``DEAD`` stands for an object that is removed for good.
 """
 
 from abc import ABC, abstractmethod
@@ -20,7 +20,7 @@ import trio
 from qunfs.base.concurrency import gather
 from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S, ChangeFeedReader
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
-from qunfs.maintenance.scan.throttle import Throttle
+from qunfs.maintenance.scan.throttle import PauseRatio, Throttle, no_pauses
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.protocol.client.context import Question
@@ -106,12 +106,12 @@ class Copier(ABC):
     async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
         """Record the versions of objects that have been written completely."""
 
-    async def one_pass(self, source: ReplicaSource, timeout_s: float = 0.0, rests: float = 0.0) -> int:
+    async def one_pass(self, source: ReplicaSource, timeout_s: float = 0.0, rests: PauseRatio = no_pauses) -> int:
         """Read the change feeds and copy the changed objects once.  Return the number of objects that had changed."""
         await self._listen(source, timeout_s, rests)
         return await self._copy_all(source, array("Q", self._notes.pending(self._is_due)), rests)
 
-    async def _copy_all(self, source: ReplicaSource, candidates: Sequence[int], rests: float = 0.0) -> int:
+    async def _copy_all(self, source: ReplicaSource, candidates: Sequence[int], rests: PauseRatio = no_pauses) -> int:
         """Copy the changed objects among ``candidates`` in batches, and return their number."""
         pace = Throttle(rests)
         changed = 0
@@ -121,7 +121,7 @@ class Copier(ABC):
             changed += await self._copy(source, candidates[done : done + _BATCH])
         return changed
 
-    async def _listen(self, source: ReplicaSource, timeout_s: float, rests: float) -> None:
+    async def _listen(self, source: ReplicaSource, timeout_s: float, rests: PauseRatio) -> None:
         async def ask(server: int, cursor: bytes) -> ChangeFeedPage | None:
             self._show("listing objects")
             reply = await source.ask(server, ChangeFeedRequest(cursor), SILENT_MAX_S)

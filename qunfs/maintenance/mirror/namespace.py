@@ -25,6 +25,7 @@ from qunfs.base.concurrency import gather
 from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage, Position, ReplicaSource
+from qunfs.maintenance.scan.throttle import PauseRatio
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import RESERVED_MAX, ROOT, is_directory, is_valid
@@ -275,7 +276,7 @@ class Mirror(Copier):
         prefix = obj.to_bytes(ID_BYTES)
         return self.rows(prefix, prefix + _END)
 
-    async def _listen(self, source: ReplicaSource, timeout_s: float, rests: float) -> None:
+    async def _listen(self, source: ReplicaSource, timeout_s: float, rests: PauseRatio) -> None:
         """Read the change feeds, and empty the mirror unless enough replicas have run continuously since the last pass.
 
         Otherwise all replicas could have been restored to older data, which no feed would show.

@@ -24,7 +24,7 @@ from qunfs.base.concurrency import gather
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
-from qunfs.maintenance.scan.throttle import Throttle
+from qunfs.maintenance.scan.throttle import PauseRatio, Throttle, no_pauses
 from qunfs.maintenance.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry, correction_ns
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup, copies_of
@@ -95,7 +95,7 @@ class BlockMover:
         lines = [f"old block server {server}: {why}" for server, why in sorted(old.items())]
         return lines + [f"new block server {server}: {why}" for server, why in sorted(self._new.left_out.items())]
 
-    async def one_pass(self, old: BlockClient, timeout_s: float = 0.0, rests: float = 0.0) -> int:
+    async def one_pass(self, old: BlockClient, timeout_s: float = 0.0, rests: PauseRatio = no_pauses) -> int:
         """Copy the blocks that were stored or pinned since the last pass, and return how many were listed."""
         holders = BlockServerGroup(old)
         try:
@@ -109,9 +109,9 @@ class BlockMover:
         self._is_last = True
         for some in (holders, self._new):
             some.hurry(timeout_s)
-        await self._pass(holders, timeout_s, 0.0)
+        await self._pass(holders, timeout_s, no_pauses)
 
-    async def _pass(self, old: BlockServerGroup, timeout_s: float, rests: float) -> int:
+    async def _pass(self, old: BlockServerGroup, timeout_s: float, rests: PauseRatio) -> int:
         async def ask(server: int, cursor: bytes) -> ChangeFeedPage | None:
             self._show("listing blocks")
             with suppress(OSError):

@@ -477,6 +477,27 @@ def test_a_resize_goes_on_as_soon_as_the_connected_programs_have_moved(running, 
     assert sets == [new.server_set] * programs
 
 
+def test_the_copy_pauses_only_once_a_program_has_connected_even_within_a_pass(running, monkeypatch):
+    old, _ = running
+    before = []
+
+    class Throttled(Exception):
+        pass
+
+    async def one_pass(_mover, source, _timeout_s, rests):
+        await source.server_status(0, 60.0)
+        before.append(rests())
+        async with open_client(old, "client-1", REGISTRY) as core:
+            await core.query(Call("counter.fetch", ((FIRST_COUNTER, COUNTER_TYPE),), NO_ARGUMENT, SUPERUSER))
+            await trio.to_thread.run_sync(eventually, rests, bool)
+        raise Throttled
+
+    monkeypatch.setattr("qunfs.admin.resize.ObjectMover.one_pass", one_pass)
+    with pytest.RaisesGroup(Throttled, flatten_subgroups=True):
+        ResizeRun(old, lambda _: None, lambda _: None).run()
+    assert before == [0.0]
+
+
 def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running, monkeypatch):
     old, new = running
 

@@ -67,7 +67,7 @@ def test_a_pass_reads_its_list_once_and_shows_the_total(scene: ScriptedResize) -
     scene.mover = ObjectMover(scene.old.quorums, Way(scene.new), scene.notes, shown.append)
     scene.user.do(writing([A, B], b"one"))
     with patch.object(scene.notes, "pending", wraps=scene.notes.pending) as pending:
-        scene.one_pass(rests=1.0)
+        scene.one_pass(rests=lambda: 1.0)
     assert (pending.call_count, shown[-1], scene.way.reads) == (1, "0 of 2 objects copied", [A, B])
 
 
