@@ -45,10 +45,8 @@ async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]
     before = maintenance.usage()
     listing = await list_namespace(core, core.cluster.quorums, show)
     ended = await end_removed(core, core.index, listing, show)
-    async with trio.open_nursery() as nursery:  # One concerns only removed objects, and the other only live ones.
-        nursery.start_soon(maintenance.reap)
-        await tidy(core, listing, show)
-    for step in (maintenance.rest, maintenance.rewrite, maintenance.look):
+    await tidy(core, listing, show)
+    for step in (maintenance.reap, maintenance.rest, maintenance.rewrite, maintenance.look):
         await step()
     rows: list[dict[str, Any]] = [
         {
