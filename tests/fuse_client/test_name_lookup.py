@@ -150,11 +150,13 @@ async def test_a_name_is_not_looked_up_only_if_an_exclusive_create_follows(
         assert (await site.mount.lookup(top, b"theirs", site.user)).st_ino == theirs
 
 
-@pytest.mark.parametrize("way_around", [None, "a subdirectory", "a delegation"])
+@pytest.mark.parametrize("way_around", [None, "a subdirectory", "a delegation", "the sticky bit"])
 async def test_an_open_asks_for_a_busy_directory_only_if_it_could_get_around_its_mode(site, monkeypatch, way_around):
     top = await busy_directory(site, 1)
     if way_around == "a subdirectory":
         await site.tree(top, b"sub", 0)
+    if way_around == "the sticky bit":
+        await site.other.setattr(OWNER, top, sattr3(mode=0o1777))
     await site.stat(ROOT, b"t")
     await site.other.setattr(OWNER, top, sattr3(mode=0o600))
     site.call = OPEN
@@ -187,6 +189,8 @@ async def test_an_open_that_has_passed_a_cached_mode_gets_no_former_subdirectory
     await site.other.mkdir(Credentials(0, 0), top, b"new", sattr3())
     for _ in range(2):  # The kernel repeats a LOOKUP that has failed to revalidate a name.
         assert await errno_of(site.mount.lookup(top, b"sub", site.user)) == errno.EACCES
+    await site.mount.lookup(ROOT, b"elsewhere", site.user)
+    assert not site.mount._name_lookup._has_passed(site.user.pid, top)
 
 
 async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):
