@@ -35,8 +35,8 @@ _UNFINISHED: Final = (Code.SERVER_IN_DRILL, Code.TYPES_DIFFER)
 _LYING: Final = (Code.SERVER_LIES, Code.SERVER_ACCUSED, Code.BLOCK_SERVER_ACCUSED)
 
 
-def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
-    """Return why the cluster cannot spare a server for a fault, or "" if it can."""
+def obstacle(view: ClusterView, server: int | None, fault: Fault) -> str:
+    """Return why the cluster cannot spare a server (any, if None) for a fault, or "" if it can."""
     cluster = view.cluster
     if fault is Fault.LIE and not cluster.b:
         return "with b=0, clients would believe a lie"

@@ -12,7 +12,7 @@ from qunfs.base.formatting import named
 from qunfs.cli.text_layout import wrapped
 
 _IN_PAPER: Final = {
-    "METHOD": "c_increment 301, 305",
+    "METHOD": "c_increment 301",
     "QUERY": "c_fetch 401, 404",
     "READ": "c_repair 500",
     "BARRIER": "c_repair 504",
@@ -28,7 +28,11 @@ def round_lines(report: Mapping[str, Any]) -> Iterator[str]:
     """Yield the request, a line for each group of equal replies, and what the client makes of them."""
     request = " ".join(filter(None, (report["request"], report["method"])))
     place = _IN_PAPER.get(report["request"], "not in the paper")
+    if (attempt := report.get("attempt") or 1) > 1:  # A mount that began before an upgrade sends fewer keys.
+        place = f"retry {attempt - 1}, c_increment 305"
     yield from wrapped(f"{request} ({place}) to {named('server', report['asked'])}", "  ")
+    for one in report.get("objects", ()):
+        yield f"{_INDENT}object {one['id']}, conditioned on LT {one['conditioned_on']}"
     rows = [(reply["servers"], _reply(reply)) for reply in report["replies"]]
     if report["unanswered"]:
         rows.append((report["unanswered"], "no reply yet"))

@@ -29,6 +29,7 @@ from qunfs.host import mount_daemons
 from qunfs.host.mount_table import Mount
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.lease import CHECK
 
 _CONNECT_TIMEOUT_S: Final = 30.0
 _LINGER_S: Final = 0.2
@@ -46,6 +47,7 @@ def run(
     everyone: bool,
     only_totals: bool,
     protocol: bool = False,
+    leases: bool = False,
     as_json: bool = False,
 ) -> int:
     """Run and trace a command, and return its exit code as a shell would.
@@ -73,7 +75,7 @@ def run(
         if as_json:
             lines = _json_lines(events, only_totals)
         else:
-            lines = _lines(events, only_totals, lambda: ended.result() - began)
+            lines = _lines(events if leases else _without_checks(events), only_totals, lambda: ended.result() - began)
         try:
             for line in lines:
                 print(line, file=out, flush=True)
@@ -123,6 +125,19 @@ def _end_trace_after(child: subprocess.Popen[bytes], mount: socket.socket, ended
     time.sleep(_LINGER_S)
     with contextlib.suppress(OSError):
         mount.shutdown(socket.SHUT_WR)
+
+
+def _without_checks(events: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Drop the round trips that only check a lease, unless they show a lie, and add their number to the totals."""
+    hidden = 0
+    for event in events:
+        rounds = event.get("rounds", [])
+        kept = [report for report in rounds if report["method"] != CHECK or report["outvoted"]]
+        hidden += len(rounds) - len(kept)
+        if "totals" in event:
+            yield event | {"totals": event["totals"] | {"lease checks": hidden}}
+        elif kept or not rounds or event["kind"] != "own":
+            yield event | {"rounds": kept}
 
 
 def _json_lines(events: Iterable[dict[str, Any]], only_totals: bool) -> Iterator[str]:
@@ -185,5 +200,7 @@ def _totals(totals: Counter[str]) -> Iterator[str]:
         yield f"outvoted meanwhile: {counted(totals['outvoted'], 'wrong answer')}"
     if totals["of others"]:
         yield f"left out: {counted(totals['of others'], 'operation')} of other programs (--all shows them)"
+    if totals["lease checks"]:
+        yield f"left out: {counted(totals['lease checks'], 'lease check')} (--leases shows them)"
     if totals["dropped"]:
         yield f"lost: {counted(totals['dropped'], 'operation')}, because the output was too slow (try -c or -o)"

@@ -20,7 +20,7 @@ from qunfs.protocol.model.quorum import servers_of
 _Answers = tuple[tuple[Code, bytes], ...]
 
 
-def report_of(phase: Phase, q: int) -> dict[str, Any]:
+def report_of(phase: Phase, q: int, attempt: int | None = None) -> dict[str, Any]:
     """Return who was asked, and who replied what.  Answers are numbered, and equal ones have the same number.
 
     Servers with the same status, timestamps and answer form one group.  ``order`` is the paper's term for how many
@@ -41,12 +41,17 @@ def report_of(phase: Phase, q: int) -> dict[str, Any]:
             if timestamps:
                 holders[timestamps].append(server)
     order = max(map(len, holders.values()), default=0)
+    objects = []
     if isinstance(phase, UpdateRound):
         order = phase.agreed.bit_count()
+        record = phase.candidate
+        objects = [{"id": f"{obj:016x}", "conditioned_on": str(record.conditioned_on(obj))} for obj in record.objects]
     operation = phase.first_operation()
     return {
         "request": phase.name,
         "method": operation.method if operation else None,
+        "attempt": attempt,
+        "objects": objects,
         "asked": servers_of(phase.sent),
         "replies": [
             {"servers": sorted(servers), "status": status, "timestamps": timestamps, "answer": number}

@@ -10,10 +10,12 @@ class Fault(StrEnum):
     """The way in which a replica misbehaves during a drill.
 
     With LIE it gives clients wrong answers, with DIE it ignores all messages but status queries, and with SLOW it
-    delays its replies.  STOP is no fault, but the order to end a drill.
+    delays its replies.  STOP is no fault, but the order to end a drill.  REPAIR is a client's fault, and
+    no replica is ordered to do it.
     """
 
     LIE = "lie"
     DIE = "die"
     SLOW = "slow"
+    REPAIR = "repair"
     STOP = "stop"

@@ -48,6 +48,14 @@ def test_a_drill_needs_a_server_to_spare(level, b, t, case, allowed):
     assert [fault for fault in ALL.split() if not drill.obstacle(view, 3, Fault(fault))] == allowed.split()
 
 
+@pytest.mark.parametrize(
+    ("t", "case", "is_allowed"),
+    [(0, {}, False), (1, {}, True), (1, STOPPED, False), (1, CASES["UPGRADE_UNFINISHED"], False), (2, STOPPED, True)],
+)
+def test_a_repair_is_provoked_only_with_a_server_to_spare(level, t, case, is_allowed):
+    assert (not drill.obstacle(view_of(level(min(t, 1), t), **case), None, Fault.REPAIR)) is is_allowed
+
+
 @pytest.fixture
 def orders(monkeypatch):
     """The stages that are sent to server 3, in place of signals."""

@@ -7,7 +7,9 @@ from random import Random
 import pytest
 
 from qunfs.cli.round_view import round_lines
+from qunfs.cli.trace_view import _without_checks
 from qunfs.daemons.round_report import report_of
+from qunfs.daemons.trace_source import _TraceSession
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
@@ -89,6 +91,41 @@ def test_a_wrong_answer_is_outvoted_counted_and_named_in_the_proof(talk, method)
     assert wrong["text"] in finding.text
     assert max(map(len, round_lines(report))) <= 80
     assert 1 not in talk.rounds_of(talk.fetch([A]))[0]["asked"]
+
+
+def test_an_update_shows_the_version_of_each_object_that_it_is_conditioned_on(talk):
+    latest = str(talk.world.history(0, A).latest.lt)
+    (update,) = talk.rounds_of(talk.append([A, A + 6], fresh=[A + 6]))
+    assert [(int(one["id"], 16), one["conditioned_on"]) for one in update["objects"]] == [
+        (A, latest),
+        (A + 6, "0.0.000000"),
+    ]
+    assert "305" not in "".join(list(round_lines(update | {"attempt": 1}))[:1])
+    assert "305" in next(round_lines(update | {"attempt": 2}))
+
+
+def test_attempts_are_counted_for_each_update(talk):
+    other = Traced(talk.world, number=2)
+    other.rounds_of(other.append([A]))
+    phases = []
+    talk.client.on_round = lambda phase, _: phases.append(phase)
+    for _ in range(2):  # The first update has stale histories.
+        talk.rounds_of(talk.append([A]))
+    session = _TraceSession(None, 0, with_rounds=True)
+    for _ in range(2):  # As for the members of a group.
+        assert [session._attempt(phase) for phase in phases if phase.name == "METHOD"] == [1, 2, 1]
+
+
+def test_lease_checks_are_left_out_and_counted_unless_they_show_a_lie():
+    check = {"method": "lease.check", "outvoted": []}
+    lie = check | {"outvoted": [{"servers": [1]}]}
+    events = [
+        {"kind": "own", "rounds": [check]},
+        {"kind": "own", "rounds": [lie]},
+        {"kind": "query", "rounds": [check]},
+    ]
+    *kept, end = _without_checks([*events, {"totals": {}}])
+    assert (kept, end["totals"]) == ([events[1], {"kind": "query", "rounds": []}], {"lease checks": 2})
 
 
 def test_a_long_answer_agrees_with_its_digests(talk):
