@@ -7,7 +7,8 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.options import duration_option, original_directory
+from qunfs.cli.init import Contents
+from qunfs.cli.options import Durability, duration_option, original_directory
 
 FAULTS_MAX: Final = 20
 """Maximum number b of tolerated Byzantine servers.  Its 101 replicas are more than one machine can usefully run."""
@@ -167,4 +168,68 @@ JsonOption = Annotated[
 ]
 PlotOption = Annotated[
     Path | None, typer.Option("--plot", metavar="DIR", help="Draw plots there, as PNG and SVG (needs matplotlib).")
+]
+DurabilitiesOption = Annotated[
+    list[Durability] | None,
+    typer.Option(
+        "--durability",
+        metavar="<sync|async>",
+        help="Replica durability, sync by default; give it twice to compare both.",
+    ),
+]
+ContentsOption = Annotated[
+    list[Contents] | None,
+    typer.Option(
+        "--contents",
+        metavar="<local|replicated>",
+        help="Where files' bytes are kept, local by default; give it twice to compare both.",
+    ),
+]
+DelayOption = Annotated[
+    list[float] | None,
+    duration_option(
+        "--delay",
+        unit="ms",
+        metavar="MS",
+        help="Added to each round trip between the mount and the servers; give it several times to compare.",
+    ),
+]
+RivalOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--rival", metavar="NAME=DIR", help="Also measure another file system, in a scratch directory in DIR."
+    ),
+]
+RivalPidsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=PIDS",
+        help="That rival's processes, such as 71,85. They and their children do not count as interference.",
+    ),
+]
+FaultyOption = Annotated[
+    Numbers | None,
+    typer.Option(
+        "-t",
+        parser=faults,
+        metavar="T",
+        help="Faulty servers to tolerate, lying ones included, such as 2 or 1-3; B by default.",
+    ),
+]
+UnderOption = Annotated[
+    str | None,
+    typer.Option(
+        "--under",
+        metavar="FAULTS",
+        help="States to measure, with commas: healthy, dead (T servers die during the run), lying (B begin to lie), "
+        "lying+dead (B lie and T-B die).",
+    ),
+]
+LevelsOption = Annotated[
+    str | None,
+    typer.Option("--levels", metavar="B:T,...", help="Levels as pairs, such as 1:1,1:2,2:2, in place of -b and -t."),
+]
+RivalMountOption = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NAME=COMMAND", help="A shell command that mounts that rival's DIR anew at $MOUNTPOINT."),
 ]
