@@ -1,9 +1,7 @@
-"""The ``qunfs bench`` commands, one module per benchmark.
+"""The ``qunfs bench`` commands.
 
-A command parses its options, runs a workload from ``qunfs.bench``, and defines the columns of its result table.  Read
-:mod:`nfs` first, as a short example.  These modules are shared: :mod:`options` (common options), :mod:`progress` (the
-progress line), :mod:`output` (results, in a ``ResultWriter``), :mod:`terminal_table` (fitting a table to the terminal),
-:mod:`levels` (fault injection options) and :mod:`target_options` (the clusters and other file systems to compare).
+A command turns its options into jobs and cells (:mod:`cell_options`), and has :mod:`running` measure them.  The rows
+then go to :mod:`outputs`.  :mod:`options` has the options that commands share, and :mod:`progress` the progress line.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -11,26 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import (
-    attack,
-    compare,
-    contention,
-    contents,
-    counter,
-    creates,
-    nfs,
-    nfs_server,
-    postmark,
-    registers,
-    report,
-    resize,
-    room,
-    scale,
-    snapshot,
-    soak,
-    sync,
-    work,
-)
+from qunfs.bench.commands import report
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -52,22 +31,9 @@ def top() -> None:
 
 
 _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
-    "Measure your job": (compare.compare, postmark.postmark, report.report),
-    "Repeat the Q/U paper's experiments": (counter.counter, contention.contention, nfs.nfs),
-    "Measure parts of qunfs": (
-        work.work,
-        attack.attack,
-        contents.contents,
-        creates.creates,
-        nfs_server.nfs_server,
-        registers.registers,
-        resize.resize,
-        room.room,
-        scale.scale,
-        snapshot.snapshot,
-        soak.soak,
-        sync.sync,
-    ),
+    "Measure your job": (report.report,),
+    "Repeat the Q/U paper's experiments": (),
+    "Measure parts of qunfs": (),
 }
 for heading, commands in _SECTIONS.items():
     for command in commands:
