@@ -52,6 +52,8 @@ class Cell(Struct, frozen=True, kw_only=True):
     durability: str | None = None
     contents: str | None = None
     delay_ms: float = 0
+    delay_line: bool = False
+    """True if the mounts' packets are delayed, which works for a rival too.  Otherwise the servers reply late."""
     mounts: int = 1
     mount_options: str = ""
     """The user's -o."""

@@ -7,13 +7,14 @@ directory.  Cleanup can therefore find everything, even if setup was interrupted
 import contextlib
 import os
 import secrets
+import shlex
 import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NoReturn
@@ -23,7 +24,6 @@ from qunfs.base import libc
 from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
-from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes
@@ -76,16 +76,6 @@ def _ignore_interruptions() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class GuestAccess:
-    """The client name and the subdirectory that a benchmark uses on a user's existing cluster."""
-
-    client: str
-    subdir: str
-    problems: list[dict[str, Any]] = field(default_factory=list)
-    """The servers' problems, as in ``status --json``.  All records share this list, which grows after their runs."""
-
-
-@dataclass(frozen=True, slots=True)
 class System:
     """A running cluster under benchmark, with its mount point and working directories.
 
@@ -99,35 +89,16 @@ class System:
     durability: str
     delay_ms: float = 0
     """Simulated network delay on the servers' replies to clients."""
-    guest: GuestAccess | None = None
-    """How the benchmark accesses a user's existing cluster, or None for a temporary cluster."""
-    mount_options: str = ""
-    """The user's options for every mount of this cluster."""
     clocks: Clocks = REAL_TIME
-    more_clients: Sequence[str] = ()
-    """The clients of the mounts beside the first, if a job runs on several."""
-
-    def by_rank(self) -> list[System]:
-        """Return a copy of this system for each of its mounts, with that mount's directory and mount point.
-
-        A mount's *rank* is its index in this list.  Rank 0 is this system itself.
-        """
-        found = [self]
-        for rank, name in enumerate(self.more_clients, 1):
-            own = self.directory / f"rank-{rank}"
-            guest = GuestAccess(name, self.guest.subdir) if self.guest else None
-            found.append(replace(self, directory=own, mountpoint=own / "mnt", guest=guest))
-        return found
-
-    @property
-    def is_temporary(self) -> bool:
-        """True if the cluster was created for the benchmark, which may then modify or damage it freely."""
-        return self.guest is None
+    is_temporary: bool = True
+    """True if the cluster was created for the benchmark, which may then modify or damage it freely."""
+    allowed_clients: Sequence[str] = ()
+    """The clients that the benchmark may use, if it may not use all."""
 
     @property
     def clients(self) -> list[str]:
         """Names of the clients that the benchmark may use."""
-        return [self.guest.client] if self.guest else [client.name for client in self.cluster.clients]
+        return [*self.allowed_clients] or [client.name for client in self.cluster.clients]
 
     @property
     def arguments(self) -> list[str]:
@@ -145,10 +116,8 @@ class System:
         return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
 
     def mount_pids(self) -> list[int]:
-        """Return the PIDs of the benchmark's mount processes."""
-        own = self.directory.resolve()
-        running = mounts.records(self.cluster)
-        return [one.pid for one in running if self.is_temporary or Path(one.mountpoint).is_relative_to(own)]
+        """Return the PIDs of the cluster's mounts on this machine."""
+        return [record.pid for record in mounts.records(self.cluster)]
 
     def statistics(self) -> dict[str, float]:
         """Return the statistics that the cluster's mount process last published, at most a second or two ago."""
@@ -222,7 +191,7 @@ def temporary_replicas(
         on_step("making keys and certificates")
         made = amend(cluster.create(directory / "cluster", b=b, t=t, clients=clients, contents=contents, times=times))
         on_step(f"starting the replicas, {made.n} of them")
-        system = System(directory, made, mountpoint, scratch, durability, delay_ms, clocks=clocks)
+        system = System(directory, made, mountpoint, scratch, durability, delay_ms, clocks)
         processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=system.as_server(module))
         if made.replicates_contents:
             require_running(made, range(made.n))
@@ -286,16 +255,15 @@ def scratch_name() -> str:
 
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a running cluster.  Raises LocalError with the reason if that fails."""
-    options = ",".join(as_words(parse_options([system.mount_options, options], later_wins=True)))
-    client = system.guest.client if system.guest else client
-    arguments = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
-    # Use a separate contents folder, because the client's own may hold its files and unsent updates.
-    if guest := system.guest:
-        folder = system.directory / "contents"
-        folder.mkdir(exist_ok=True)
-        (folder / TEMPORARY).touch()
-        arguments += ["-o", f"subdir={guest.subdir}", "--contents", str(folder)]
-    run_command(system, "mount", str(system.mountpoint), *arguments)
+    run_checked(mount_command(system, system.mountpoint, [options], client))
+
+
+def mount_command(system: System, mountpoint: Path, options: Sequence[str], client: str | None) -> list[str]:
+    """Return the command that mounts a running cluster.  Later ``options`` override earlier ones."""
+    merged = ",".join(as_words(parse_options(options, later_wins=True)))
+    flags = [*(["-o", merged] if merged else []), *(["--client", client] if client else [])]
+    module = system.clocks.wrapping(QUNFS[-1]).split()
+    return [*QUNFS[:-1], *module, "mount", str(system.cluster.directory), str(mountpoint), *flags]
 
 
 def command_line(system: System, *words: str) -> list[str]:
@@ -319,11 +287,14 @@ def run_detached(command: list[str]) -> subprocess.CompletedProcess[str]:
 
 def run_command(system: System, name: str, *words: str) -> None:
     """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
-    module = system.clocks.wrapping(QUNFS[-1]) if name == "mount" else QUNFS[-1]
-    command = [*QUNFS[:-1], *module.split(), name, str(system.cluster.directory), *words]
+    run_checked([*QUNFS, name, str(system.cluster.directory), *words])
+
+
+def run_checked(command: list[str]) -> None:
+    """Run one of qunfs's programs, detached.  Raises LocalError with its error message if it fails."""
     process = run_detached(command)
     if process.returncode != 0:
-        error_lines = process.stderr.strip().splitlines() or [f"{name} ended with {process.returncode}"]
+        error_lines = process.stderr.strip().splitlines() or [f"{shlex.join(command)} ended with {process.returncode}"]
         raise LocalError(error_lines[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
 
 
@@ -341,12 +312,6 @@ def unmount(system: System) -> None:
             if mounts.filesystem_at(system.mountpoint) is None or time.monotonic() > end:
                 raise
         time.sleep(processes.POLL_SECONDS)
-
-
-def remount(system: System, options: str) -> None:
-    """Unmount the cluster and mount it again with different options.  Raises LocalError."""
-    unmount(system)
-    mount(system, options)
 
 
 @contextlib.contextmanager

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from qunfs.bench.cells.monitor import ReplicaMonitor
 from qunfs.bench.clocks import REAL_TIME, Clocks
-from qunfs.bench.harness.replicas import ReplicaMonitor
 from qunfs.bench.rows import Cell, Facts
 from qunfs.bench.system import System
 from qunfs.cluster.times import DEFAULT_TIMES, Times
@@ -23,10 +23,14 @@ class Needs:
     """What a job needs of a temporary cluster.  Jobs with equal needs share their clusters."""
 
     clients: int = 17
-    """Number of client names, apart from those of the cell's mounts."""
+    """Number of names in ``System.clients``, none of which a mount uses.  A user's cluster gives only one."""
+    mounts: int = 0
+    """The most mounts that the job holds at once, if that is more than a few and not the cell's number."""
     module: str = processes.SERVE
     arguments: tuple[str, ...] = ()
     times: Times = DEFAULT_TIMES
+    is_temporary: bool = False
+    """True if a user's cluster is refused, because the job does not keep to the directory that it is given."""
     is_used_up: bool = False
     """True if a run changes the cluster for good, so that each needs a new one.  A user's cluster is then refused."""
 
@@ -40,6 +44,8 @@ class Access:
     rival_mounts: Mapping[str, str] = field(default_factory=dict)
     """Map from a rival to the shell command that mounts its directory anew at $MOUNTPOINT."""
     rival_pids: Mapping[str, Sequence[int]] = field(default_factory=dict)
+    clocks_of: Callable[[Cell], Clocks] = lambda _: REAL_TIME
+    """Returns the clocks of a temporary cluster."""
 
 
 class FaultHadNoEffect(LocalError):
@@ -82,7 +88,10 @@ class Target(ABC):
         """Mount anew ``count`` times, or as often as the cell says, and yield the same directory on each mount.
 
         Files outlast the mounts, so a job removes its own.  ``options`` are added to the cell's.  The block fails if a
-        mount has failed requests.  What cannot be mounted anew keeps its caches, and yields one path several times.
+        mount has failed requests.  Other targets may have files in the directory too.
+
+        Blocks may be nested.  Each mount is a client of its own, and a nested one starts without cached blocks.  A
+        directory that cannot be mounted anew keeps its caches, and refuses a second mount unless it is a temporary one.
         """
 
     @abstractmethod
@@ -92,12 +101,12 @@ class Target(ABC):
     def faulted(self, *, strikes_during: bool) -> AbstractContextManager[Strike]:  # noqa: ARG002
         """Give the servers the cell's fault for the block: at once, or else in ``Strike.during``.
 
-        Raises FaultHadNoEffect at the end if it has not struck, or no liar has lied.
+        With ``strikes_during``, raises FaultHadNoEffect at the end if it has not struck, or no liar has lied.
         """
         return nullcontext(Strike())
 
     def mount_pids(self) -> Sequence[int]:
-        """Return the processes of the present mounts."""
+        """Return the processes of the mounts of the innermost :meth:`mounted` block."""
         return ()
 
     def server_pids(self) -> Sequence[int]:

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.own_code import daemon_environment, python_command
-from qunfs.bench.harness import passthrough
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells import passthrough
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.harness.runs import ResourceSample
 from qunfs.bench.harness.servers import ServerUsage, grown
 from qunfs.bench.system import System, mount, unmount
@@ -58,16 +58,10 @@ def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
 
     The block is a :func:`checked_run`.  If it raises an exception, leave the unmounting to the cluster's teardown.
     """
-    # A *rank* is the number of one of several mounts.  This list has a System for each, with its own mount point.
-    ranks = system.by_rank()
-    with contextlib.ExitStack() as checks:
-        for rank, client in zip(ranks, (None, *system.more_clients), strict=True):
-            rank.mountpoint.mkdir(parents=True, exist_ok=True)
-            mount(rank, options, client)
-            checks.enter_context(checked_run(rank.mountpoint))
+    mount(system, options)
+    with checked_run(system.mountpoint):
         yield system.mount_pids()
-    for rank in ranks:
-        unmount(rank)
+    unmount(system)
 
 
 def try_options(system: System, each: Sequence[str]) -> None:
@@ -88,7 +82,7 @@ def passthrough_directories(scratch: Path) -> tuple[Path, Path]:
 
 @contextlib.contextmanager
 def passed_through(
-    source: Path, mountpoint: Path, timeout_s: float, module: str = "qunfs.bench.harness.passthrough"
+    source: Path, mountpoint: Path, timeout_s: float, module: str = "qunfs.bench.cells.passthrough"
 ) -> Iterator[int]:
     """Mount ``source`` through the pyfuse3 passthrough for the ``with`` block, and yield the process's PID."""
     command = python_command(module, str(source), str(mountpoint), "--timeout", str(timeout_s))

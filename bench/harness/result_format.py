@@ -56,7 +56,7 @@ from typing import Any, Final
 from qunfs.admin.health.codes import Code
 from qunfs.base import records
 from qunfs.base.formatting import quoted
-from qunfs.bench.harness import machine
+from qunfs.bench.measure import origin as machine
 from qunfs.protocol.model.errors import LocalError
 
 SCHEMA: Final = "qunfs-bench"

@@ -96,7 +96,7 @@ class Scheduler:
             self._runs_left += 0 if one.is_sliced else len(one.turns) * self.plan.rounds
             self._slices_left_s += self.plan.slices_s * len(one.cells) if one.is_sliced else 0
         for passes in planned:
-            with Pool(self.access, self.view.step) as pool:
+            with Pool(self.access, self.view.step, self.view.done) as pool:
                 for one in passes:
                     (self._slices if one.is_sliced else self._longer_runs)(one, pool)
 
@@ -130,7 +130,7 @@ class Scheduler:
         misses = 0
         while len(attempts) < self.plan.attempts and misses < _FAULT_TRIES:
             try:
-                with Pool(self.access, self.view.step) as own, ExitStack() as stack:
+                with Pool(self.access, self.view.step, self.view.done) as own, ExitStack() as stack:
                     target, run = started or self._start(job, cell, own, stack)
                     attempts.append(self._run(job, target, run, lambda: [*pool.pids(), *own.pids()], round_))
             except FaultHadNoEffect:
@@ -167,8 +167,10 @@ class Scheduler:
         slices: list[tuple[Target, Meter, int]] = []
         with _blamed_on(what), ExitStack() as stack:
             end = time.monotonic() + seconds
-            for cell in one.cells:
-                stack.enter_context(pool.target(cell, one.turns[0][0].needs).faulted(strikes_during=False))
+            # Each cluster is struck once, however many cells and jobs share it.
+            by_site = {(site_of(cell), job.needs): pool.target(cell, job.needs) for job, cell in one.turns}
+            for target in by_site.values():
+                stack.enter_context(target.faulted(strikes_during=False))
             started = [(job, *self._start(job, cell, pool, stack)) for job, cell in one.turns]
             self.view.step(f"{what}, for {seconds:.0f} s")
             before = usage.Machine(pool.pids())

@@ -63,11 +63,14 @@ class Machine:
         self._busy_s = times.user + times.nice + times.system + times.irq + times.softirq
         self._stolen_s = times.steal
         self._ours = Processes([os.getpid(), _KTHREADD, *pids])
+        self._children = set(children_of(os.getpid()))
 
     def lost_since(self, earlier: Machine) -> tuple[float, float]:
         """Return the shares of the processor time that other programs and the hypervisor have taken since a sample."""
         capacity_s = (self.at - earlier.at) * (os.cpu_count() or 1)
-        ours_s = self._ours.since(earlier._ours) + self.children_s - earlier.children_s
+        # A child that has ended, such as a killed server, adds the time of its whole life to that of the children.
+        before_s = sum(earlier._ours.cpu_s.get(pid, 0.0) for pid in earlier._children - self._children)
+        ours_s = self._ours.since(earlier._ours) + max(0.0, self.children_s - earlier.children_s - before_s)
         others_s = max(0.0, self._busy_s - earlier._busy_s - ours_s)
         return others_s / capacity_s, (self._stolen_s - earlier._stolen_s) / capacity_s
 

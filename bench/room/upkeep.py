@@ -23,7 +23,7 @@ import trio
 from qunfs.admin.compact import MaintenanceRunner
 from qunfs.admin.servers import start_upkeep, stop_upkeep
 from qunfs.base.trees import remove_tree
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, foreign, peak_rss_mib, sample_cpu, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record

@@ -7,7 +7,7 @@ import time
 from array import array
 from typing import Final, NamedTuple
 
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import configuration

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, foreign, sample_cpu
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record, significant
 from qunfs.bench.harness.rounds import set_ratio

@@ -13,7 +13,7 @@ from typing import Any
 import pyfuse3
 import trio
 
-from qunfs.bench.harness.passthrough import Passthrough, call, main
+from qunfs.bench.cells.passthrough import Passthrough, call, main
 
 
 class ExportablePassthrough(Passthrough):

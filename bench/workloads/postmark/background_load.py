@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
 from qunfs.bench.workloads.postmark.mounted import check

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.base.own_code import arguments_of
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.clocks import REAL_TIME, Clocks
-from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic

@@ -29,14 +29,14 @@ from typing import Any, Final
 
 from qunfs.base import lookups
 from qunfs.base.trees import remove_tree
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells.checked_runs import checked_run
+from qunfs.bench.cells.line import behind
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import OnProgress
 from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of, name_of, processes_behind
 from qunfs.bench.system import System, command_line, processes_of, scratch_name, temporary_directory
-from qunfs.bench.workloads.work.line import behind
 from qunfs.bench.workloads.work.runner import measure, take_turns, whole
 from qunfs.bench.workloads.work.steps import COMMIT, UNTAR, CommandWorkload, Step
 from qunfs.cluster.model import TCP_ONLY

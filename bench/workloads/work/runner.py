@@ -16,7 +16,7 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.base.trees import remove_tree
-from qunfs.bench.harness.checked_runs import checked_run
+from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.result_format import (

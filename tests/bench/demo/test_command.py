@@ -17,7 +17,7 @@ from qunfs.bench.commands.output import sink
 from qunfs.bench.demo import command as demo
 from qunfs.bench.demo import view as demo_view
 from qunfs.bench.demo.replay import PostmarkReplay
-from qunfs.bench.harness import machine
+from qunfs.bench.measure import origin
 from qunfs.bench.report import conclusions
 from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark
@@ -161,9 +161,9 @@ def test_uncompiled_benchmarks_and_reports_say_so(
 
 def test_the_advice_to_compile_fits_the_installation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv(native.PURE, raising=False)
-    assert machine.how_to_compile().startswith("run ./scripts/setup")
+    assert origin.how_to_compile().startswith("run ./scripts/setup")
     monkeypatch.setattr(native, "ROOT", tmp_path)
     monkeypatch.setattr(native, "BUILDS", tmp_path)
-    assert "--force-reinstall" in machine.how_to_compile()
+    assert "--force-reinstall" in origin.how_to_compile()
     monkeypatch.setenv(native.PURE, "1")
-    assert machine.how_to_compile() == "unset QUNFS_PURE"
+    assert origin.how_to_compile() == "unset QUNFS_PURE"

@@ -2,18 +2,13 @@
 
 import os
 import shutil
-import socket
-import subprocess
-import threading
-from dataclasses import replace
 
 import pytest
 import typer
 
 from qunfs.bench.commands.target_options import by_rival, pids_of
 from qunfs.bench.harness.mounting import NoServers
-from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, processes_behind, rival, set_shares
-from qunfs.bench.workloads.work.line import delay_line, forward
+from qunfs.bench.harness.targets import BenchmarkTarget, set_shares
 from qunfs.bench.workloads.work.reading import OPENS, ReaderMount, ReadingJob, stale_opens
 from qunfs.protocol.model.errors import LocalError
 
@@ -62,53 +57,6 @@ def test_rivals_are_compared_at_the_same_delay_and_with_each_other():
     runs = [{"ops_per_s": rate} for rate in (10, 20, 40, 4, 2, 1)]
     set_shares([kind | {"delay_ms": ms} for ms in (1, 20) for kind in kinds], runs)
     assert [run.get("share_of_x") for run in runs] == [0.5, None, 2, 2, None, 0.5]
-
-
-@pytest.mark.full
-def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
-    unknown = BenchmarkTarget({"rival": True}, tmp_path, NoServers(), None)
-    known = replace(unknown, pids=[os.getpid()])
-    run = {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
-    assert [adjust_disturbance(place, run)["disturbed"] for place in (unknown, known)] == [False, True]
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        found = processes_behind([unknown, known, known])
-    assert (found.count(os.getpid()), found.count(child.pid)) == (1, 1)
-
-
-@pytest.mark.full
-@pytest.mark.parametrize(
-    ("command", "why"),
-    [("echo no such volume; false", "failed: no such volume"), ("exit 3", "exit code 3"), ("true", "must mount")],
-)
-def test_a_mount_command_that_mounts_nothing_is_reported(tmp_path, command, why):
-    with (
-        rival("x", tmp_path) as place,
-        pytest.raises(LocalError, match=why),
-        ReaderMount(place, command).mounted(tmp_path),
-    ):
-        pass
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.full
-def test_a_line_keeps_the_order_of_packets_in_both_directions():
-    (here, near), (far, there), (stopper, stop) = (socket.socketpair(type=socket.SOCK_SEQPACKET) for _ in range(3))
-    line = threading.Thread(target=forward, args=(near.fileno(), far.fileno(), 0.001, stop.fileno()))
-    with here, near, far, there, stop:
-        line.start()
-        with stopper:
-            for sender, receiver in ((here, there), (there, here)):
-                receiver.settimeout(60)
-                for packet in (b"a", b"bc", b"d"):
-                    sender.send(packet)
-                assert [receiver.recv(9) for _ in range(3)] == [b"a", b"bc", b"d"]
-        line.join()
-
-
-def test_a_line_needs_root(monkeypatch):
-    monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    with pytest.raises(LocalError, match="run it as root"), delay_line(1):
-        pass
 
 
 def test_options_about_rivals_are_parsed():

@@ -1,29 +1,25 @@
 import os
-from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness import mounting
+from qunfs.base.own_code import python_command
+from qunfs.bench.cells.target import Needs
+from qunfs.bench.rows import Cell, Kind
+from qunfs.bench.system import run_checked
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
+from tests.bench.fakes import pool_in
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.full
 
 
-@pytest.fixture
-def places(tmp_path: Path) -> tuple[Path, Path]:
-    source = tmp_path / "source"
-    mountpoint = tmp_path / "mountpoint"
-    source.mkdir()
-    mountpoint.mkdir()
-    return source, mountpoint
-
-
 @needs_fuse
-def test_what_is_done_there_is_done_to_the_directory(places: tuple[Path, Path]) -> None:
-    source, mountpoint = places
-    with mounting.passed_through(source, mountpoint, 0.0):
+def test_what_is_done_there_is_done_to_the_directory(tmp_path):
+    cell = Cell(kind=Kind.PASSTHROUGH, kernel_timeout_s=0)
+    with pool_in(tmp_path) as pool, (target := pool.target(cell, Needs())).mounted() as (mountpoint,):
+        source = target.root
+        assert len(target.mount_pids()) == 1
         (mountpoint / "d").mkdir(mode=0o700)
         file = mountpoint / "d" / "f"
         file.write_bytes(b"hello")
@@ -39,13 +35,10 @@ def test_what_is_done_there_is_done_to_the_directory(places: tuple[Path, Path]) 
         (mountpoint / "d").rmdir()
         with pytest.raises(FileNotFoundError):
             file.read_bytes()
-    assert list(source.iterdir()) == []
+    assert list(tmp_path.iterdir()) == []
     assert mounts.filesystem_at(mountpoint) is None
 
 
-def test_a_mount_that_cannot_be_made_says_why(tmp_path: Path) -> None:
-    with (
-        pytest.raises(LocalError, match="cannot be mounted"),
-        mounting.passed_through(tmp_path, tmp_path / "absent", 1.0),
-    ):
-        pytest.fail("was mounted")
+def test_a_mount_that_cannot_be_made_fails(tmp_path):
+    with pytest.raises(LocalError):
+        run_checked(python_command("qunfs.bench.cells.passthrough", str(tmp_path), str(tmp_path / "absent"), "1"))

@@ -8,17 +8,23 @@ import sys
 from contextlib import suppress
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import qunfs
 from qunfs import native
 from qunfs.base.formatting import quoted
+from qunfs.bench.rows import Origin, Scalar
 from qunfs.host.proc_files import may_trace
 
 _LIBRARIES: Final = ("cryptography", "lmdb", "msgpack", "mypy", "pyfuse3", "trio")
 
 
-def machine() -> dict[str, Any]:
+def this_origin() -> Origin:
+    """Describe the running command.  Whoever writes its results fills in when it has finished."""
+    return Origin(command(), "", frozendict(machine()), frozendict(versions()))
+
+
+def machine() -> dict[str, Scalar]:
     """Return the hardware and kernel details that are needed to compare results from different machines."""
     return {
         "processor": _row("/proc/cpuinfo", "model name"),
@@ -49,9 +55,9 @@ def warn_if_uncompiled() -> None:
         print(f"note: qunfs ran uncompiled, which is slower; to compile it, {how_to_compile()}", file=sys.stderr)
 
 
-def versions() -> dict[str, Any]:
+def versions() -> dict[str, Scalar]:
     """Return the versions of qunfs, Python and performance-critical libraries, the build type and the git commit."""
-    known: dict[str, Any] = {"qunfs": qunfs.__version__, "python": platform.python_version()}
+    known: dict[str, Scalar] = {"qunfs": qunfs.__version__, "python": platform.python_version()}
     for library in _LIBRARIES:
         with suppress(PackageNotFoundError):
             known[library] = version(library)

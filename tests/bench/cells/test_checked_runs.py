@@ -3,19 +3,27 @@
 import os
 import subprocess
 import sys
+from contextlib import contextmanager
 
 import pytest
 import trio
 
-from qunfs.bench.harness import checked_runs
-from qunfs.bench.harness.checked_runs import RequestsFailed, checked_run
-from qunfs.bench.harness.mounting import mounted_with
-from qunfs.bench.harness.rounds import blamed_on
-from qunfs.bench.system import temporary_replicas
+from qunfs.bench.cells import checked_runs
+from qunfs.bench.cells.checked_runs import RequestsFailed, checked_run
+from qunfs.bench.measure.scheduler import _blamed_on as blamed_on
+from qunfs.bench.system import mount, temporary_replicas, unmount
 from qunfs.client.blocks.client import BlockClient
 from qunfs.host import mount_table
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
+
+
+@contextmanager
+def mounted_with(system, options):
+    mount(system, options)
+    with checked_run(system.mountpoint):
+        yield
+    unmount(system)
 
 
 def stored_bytes(system):

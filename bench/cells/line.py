@@ -1,6 +1,6 @@
 """A delay line: a network namespace whose packets to and from this machine are delayed.
 
-``python -m qunfs.bench.workloads.work.line MS`` connects a new namespace to the current one with two tun devices, and
+``python -m qunfs.bench.cells.line MS`` connects a new namespace to the current one with two tun devices, and
 holds each packet for MS/2 milliseconds.  Programs in the namespace reach this machine's servers at their usual
 addresses, including 127.0.0.1, so any network file system can be mounted with added latency.  The devices and routes
 disappear with the process.  Packets pass through user space, because not every kernel has netem.
@@ -33,7 +33,7 @@ _MTU: Final = 60_000
 def require_root() -> None:
     """Raise LocalError unless this process runs as root, which creating a network namespace requires."""
     if os.geteuid() != 0:
-        raise LocalError("--reading with --delay makes a network namespace: run it as root, or leave out --delay")
+        raise LocalError("this kind of --delay makes a network namespace: run it as root, or leave out --delay")
 
 
 @contextlib.contextmanager

@@ -1,6 +1,7 @@
 """A minimal pyfuse3 file system that forwards every request to a local directory.
 
-Usage: ``python -m qunfs.bench.harness.passthrough DIR MOUNTPOINT``.
+Usage: ``python -m qunfs.bench.cells.passthrough DIR MOUNTPOINT SECONDS``.  The kernel caches names and attributes
+for SECONDS.
 
 It measures the overhead of the kernel, pyfuse3 and Python alone, without any servers, which is a lower bound for a
 qunfs mount.  It stores only the path of each inode and the entries of open directories, and makes one or two system
@@ -9,20 +10,19 @@ enough for git.
 """
 # ruff: noqa: ARG002 - pyfuse3 defines the method signatures
 
-import argparse
 import errno
 import itertools
 import os
 import stat
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any, Final
 
 import pyfuse3
 import trio
 
-READY: Final = "ready"
+from qunfs.base import libc
+
 _TIMES: Final = ("st_atime_ns", "st_mtime_ns", "st_ctime_ns")
 _SAME: Final = ("st_ino", "st_mode", "st_nlink", "st_uid", "st_gid", "st_rdev", "st_size")
 
@@ -39,9 +39,6 @@ class Passthrough(pyfuse3.Operations):
         self._timeout_s = timeout_s
         self._listings: dict[int, tuple[int, list[str]]] = {}
         self._handles = itertools.count(1)
-
-    def init(self) -> None:
-        print(READY, flush=True)
 
     # ---- names
 
@@ -206,30 +203,15 @@ def call(function: Any, *arguments: Any) -> Any:
         raise pyfuse3.FUSEError(error.errno or errno.EIO) from None
 
 
-def main(arguments: Sequence[str] | None = None, kind: type[Passthrough] = Passthrough) -> int:
-    """Mount the directory, serve requests until it is unmounted, and return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="python -m qunfs.bench.harness.passthrough",
-        description="Mount a directory through a pyfuse3 passthrough.",
-        epilog="Example: python -m qunfs.bench.harness.passthrough /tmp/source /tmp/mountpoint",
-    )
-    parser.add_argument("source", type=Path, metavar="DIR", help="directory to forward requests to")
-    parser.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT", help="where to mount it")
-    parser.add_argument(
-        "--timeout",
-        type=float,
-        default=1.0,
-        metavar="S",
-        help="seconds for which the kernel caches names and attributes",
-    )
-    options = parser.parse_args(arguments)
-    pyfuse3.init(kind(str(options.source), options.timeout), str(options.mountpoint), {"fsname=passthrough"})
+def main(source: str, mountpoint: str, timeout_s: str) -> None:
+    """Mount the directory, and serve requests in the background until it is unmounted."""
+    pyfuse3.init(Passthrough(source, float(timeout_s)), mountpoint, {"fsname=passthrough"})
+    libc.call("daemon", 0, 0)
     try:
         trio.run(pyfuse3.main)
     finally:
         pyfuse3.close(unmount=True)
-    return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main(*sys.argv[1:])
