@@ -7,7 +7,6 @@ directory.  Cleanup can therefore find everything, even if setup was interrupted
 import contextlib
 import os
 import secrets
-import shlex
 import signal
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from typing import Any, Final, NoReturn
 
 from qunfs import cluster
 from qunfs.base import libc
+from qunfs.base.formatting import quoted
 from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
@@ -294,7 +294,7 @@ def run_checked(command: list[str]) -> None:
     """Run one of qunfs's programs, detached.  Raises LocalError with its error message if it fails."""
     process = run_detached(command)
     if process.returncode != 0:
-        error_lines = process.stderr.strip().splitlines() or [f"{shlex.join(command)} ended with {process.returncode}"]
+        error_lines = process.stderr.strip().splitlines() or [f"{quoted(*command)} ended with {process.returncode}"]
         raise LocalError(error_lines[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
 
 
