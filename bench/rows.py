@@ -5,6 +5,7 @@ and file is computed from rows.  The fields of :class:`Cell`, :class:`Facts` and
 JSON format (docs/reference/formats.md).
 """
 
+import math
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -13,6 +14,11 @@ from msgspec import Struct
 
 FOREIGN_MAX: Final = 0.05
 """A run counts as disturbed if other programs or the hypervisor took more than this share of the processor time."""
+
+COMMAND: Final = "command"
+"""The workload of a user's shell command.  Its figure is its metric, or else its seconds."""
+FUSE: Final = "fuse"
+"""The variant of a job that works on files, through a mount or in a directory."""
 
 type Scalar = float | str | bool | None
 
@@ -100,7 +106,7 @@ class Case:
     @property
     def title(self) -> str:
         """A label, such as "counter, increment, 16 clients"."""
-        words = [self.workload, self.operation, *[self.variant] * (self.variant != "normal")]
+        words = [self.workload, self.operation, *[self.variant] * (self.variant not in ("normal", FUSE))]
         return self.name or ", ".join(dict.fromkeys(words + [f"{self.clients} clients"] * (self.clients > 1)))
 
 
@@ -209,6 +215,8 @@ class Origin:
     finished: str
     machine: frozendict[str, Scalar]
     versions: frozendict[str, Scalar]
+    file: str = ""
+    """The file from which the rows were read, if any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,3 +234,11 @@ class Row:
     is_slice: bool = False
     """True for one of many short runs, which has only a speed."""
     figures: Figures
+
+
+def significant(value: float) -> float:
+    """Round to five significant digits, but keep all digits before the decimal point.  A whole number has no ".0"."""
+    if not math.isfinite(value):
+        return value
+    rounded = round(value, max(0, 4 - math.floor(math.log10(abs(value) or 1))))
+    return int(rounded) if rounded == int(rounded) else rounded

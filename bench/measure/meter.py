@@ -10,7 +10,7 @@ from typing import Final
 
 from qunfs.bench.cells.target import OnStep, Strike, Target
 from qunfs.bench.measure import usage
-from qunfs.bench.rows import FOREIGN_MAX, Case, Figures, Latency, Memory, Metric, OverServers, Scalar
+from qunfs.bench.rows import FOREIGN_MAX, Case, Figures, Latency, Memory, Metric, OverServers, Scalar, significant
 
 _SHORTEST_S: Final = 0.001
 """Lower bound for a time.  A tiny PostMark prints all its output at once."""
@@ -209,11 +209,6 @@ def latency_of(latencies_ns: Iterable[int]) -> Latency:
         return Latency()
     percentiles = [ordered[math.ceil(len(ordered) * share) - 1] for share in (0.5, 0.9, 0.99, 0.999)]
     return Latency(*[round(us, 1) for us in (*percentiles, fmean(ordered), pstdev(ordered), ordered[-1])])
-
-
-def significant(value: float) -> float:
-    """Round to five significant digits, but keep all digits before the decimal point."""
-    return round(value, max(0, 4 - math.floor(math.log10(abs(value))))) if value and math.isfinite(value) else value
 
 
 def per(total: float, operations: float) -> float:

@@ -19,8 +19,8 @@ from qunfs.bench.cells.pool import Pool, site_of
 from qunfs.bench.cells.target import Access, FaultHadNoEffect, Strike, Target
 from qunfs.bench.measure import usage
 from qunfs.bench.measure.job import Job, Run
-from qunfs.bench.measure.meter import Meter, significant
-from qunfs.bench.rows import FOREIGN_MAX, Cell, Fault, Origin, Row
+from qunfs.bench.measure.meter import Meter
+from qunfs.bench.rows import FOREIGN_MAX, Cell, Fault, Origin, Row, significant
 from qunfs.protocol.model.errors import LocalError
 
 SLICES_MIN: Final = 5
