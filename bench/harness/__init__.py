@@ -7,5 +7,4 @@ of one command.  A run is *disturbed* if unrelated programs used too much CPU ti
 * ``clients`` controls the client processes that generate load, and ``closed_loop`` runs inside them.
 * ``cpu_usage``, ``servers``, ``replicas`` and ``latencies`` collect CPU time, memory, counters and percentiles.
 * ``rounds`` alternates between configurations, and ``targets`` describes the file systems that are compared.
-* ``result_format`` defines the JSON format, and ``drawing`` the style of plots.
 """

@@ -1,4 +1,4 @@
-"""The file systems that a benchmark compares, and the speed ratios between them.
+"""The file systems that a benchmark compares.
 
 A target is a qunfs mount, a local baseline (the FUSE passthrough or a plain directory), or another file
 system that the user supplies (*rival*).
@@ -9,15 +9,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from qunfs.base.trees import remove_tree
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.cpu_usage import with_descendants
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures, fault_of, state_of
-from qunfs.bench.harness.rounds import ratio_of_runs, set_ratio
+from qunfs.bench.harness.result_format import FOREIGN_MAX, WITHOUT_SERVERS, Figures
 from qunfs.bench.harness.runs import FaultScope, Servers
 from qunfs.bench.system import System, scratch_name, storage_of, uninterrupted
 from qunfs.protocol.model.errors import LocalError
@@ -123,83 +122,3 @@ def adjust_disturbance(target: BenchmarkTarget, run: Figures) -> Figures:
 def by_stolen_time(run: Figures) -> Figures:
     """Return ``run``, counting only hypervisor steal time as outside CPU use."""
     return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
-
-
-def conditions_of(record: Mapping[str, Any]) -> str:
-    """Return a label suffix with a record's non-default conditions, such as ", replicated, 10 ms"."""
-    contents = ", replicated" if record.get("contents") == "replicated" else ""
-    faulty = f", t={record['t']}" if record.get("t") not in (None, record["b"]) else ""
-    fault = f", {record['fault']}" if "fault" in record else ""
-    if record.get("cluster") and fault_of(record) != HEALTHY:
-        fault = f", {state_of(record)}"
-    mounts = f", {record['mounts']} mounts" if "mounts" in record else ""
-    delay = f", {record['delay_ms']:g} ms" if record.get("delay_ms") else ""
-    return faulty + contents + delay + mounts + fault
-
-
-def name_of(record: Mapping[str, Any]) -> str:
-    """Return a display name for the file system and configuration that a record was measured on."""
-    if record["b"] is None:
-        return f"{record['variant']}{conditions_of(record)}"
-    return f"b={record['b']} {record['durability']}{conditions_of(record)}: {record['variant']}"
-
-
-def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
-    """Add ``share_of_*`` speed ratios to the runs of one round, which has one run per file system.
-
-    Compare each qunfs mount with the local baselines, with the user's other file systems (rivals), and with the mounts
-    that differ only by an easier setting: no fsync, local contents, the least delay, or no fault.  Also compare the
-    rivals with each other.
-    """
-    least_delay = min((config["delay_ms"] for config in configurations if "delay_ms" in config), default=0)
-    easier: dict[str, Figures] = {
-        "async": {"durability": "async"},
-        "local": {"contents": "local"},
-        "least_delay": {"delay_ms": least_delay},
-        "healthy": {"fault": HEALTHY, "struck": []},
-    }
-    turns = list(zip(configurations, runs, strict=True))
-    for ours, run in turns:
-        for theirs, other in turns:
-            are_rivals = ours.get("rival") and theirs.get("rival")
-            if (ours["b"] is None and not are_rivals) or theirs == ours:
-                continue
-            if theirs["b"] is None and theirs.get("delay_ms") not in (None, ours.get("delay_ms")):
-                continue  # Skip another file system that was measured with a different network delay.
-            if theirs["b"] is None:
-                names = [theirs["variant"]]
-            else:
-                names = [name for name, change in easier.items() if theirs == ours | change]
-            for name in names:
-                _set_share(name, run, other)
-
-
-def set_level_shares(records: Sequence[Figures]) -> None:
-    """If there are several fault levels, add ``share_of_first_level`` and ``uncertain`` to the records and their parts.
-
-    The share is the speed relative to the healthy cluster of the lowest level with the same settings.  It is uncertain
-    unless :attr:`qunfs.bench.harness.rounds.Ratio.is_conclusive` holds for it.
-    """
-    ours = [record for record in records if record["b"] is not None]
-    if len({(record["b"], record["t"]) for record in ours}) > 1:
-        firsts: dict[object, Figures] = {}
-        for record in ours:  # They were measured from the lowest level up, and healthy first.
-            first = firsts.setdefault(tuple(map(record.get, ("variant", "durability", "contents", "delay_ms"))), record)
-            _set_share("first_level", record, first)
-            for index, part in enumerate(_whole_and_parts(record)):
-                share = ratio_of_runs(record, first, partial(_rate_of_part, index))
-                part["uncertain"] = record is not first and not (share and share.is_conclusive)
-
-
-def _whole_and_parts(record: Mapping[str, Any]) -> list[Any]:
-    return [record, *record.get("parts", ())]
-
-
-def _rate_of_part(place: int, record: Mapping[str, Any]) -> float | None:
-    rate: float | None = _whole_and_parts(record)[place]["ops_per_s"]
-    return rate
-
-
-def _set_share(name: str, run: Figures, other: Figures) -> None:
-    for part, baseline in zip(_whole_and_parts(run), _whole_and_parts(other), strict=True):
-        set_ratio(f"share_of_{name}", part, baseline)

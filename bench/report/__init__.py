@@ -1,10 +1,6 @@
-"""Present benchmark results as plots, Markdown tables and an HTML page, alongside the Q/U paper's results.
+"""Everything that is made of lines (:mod:`qunfs.bench.measure.summary`).
 
-* ``levels`` holds the figures of the main table, which compares fault levels.  Read it first.  ``command_table`` is its
-  form for a user's command, ``selection`` sorts records into such tables, and ``overview`` puts several side by side.
-* ``level_cells`` and ``level_legend`` turn a table into text, with the helpers in ``number_format``.
-* ``conclusions`` summarizes a table, ``level_plot`` plots it, and ``markdown`` and ``csv_export`` export it.
-* ``added_time`` gives a level's cost in milliseconds, and ``projection`` the throughput with one machine per server.
-* ``plots`` and ``attack_table`` present the other benchmarks, and ``published_results`` holds the paper's numbers.
-* ``html_page`` assembles the self-contained report.
+:mod:`json_format` and :mod:`csv_format` write them for programs, and the first also reads rows back.  :mod:`tables`
+lays them out for people, with the words of :mod:`labels` and :mod:`conclusions`, and the figures of :mod:`paper`.
+:mod:`pages` renders that as Markdown or HTML, and :mod:`plot` draws the lines.
 """

@@ -14,18 +14,16 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.result_format import document, save
-from qunfs.bench.report import conclusions, selection
 from qunfs.bench.system import processes_of
-from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload
 from qunfs.host import mounts
-from tests.support.bench_results import record
+from tests.support.bench_results import document, record, save
 from tests.support.programs import needs, needs_fuse
 
 pytestmark = pytest.mark.full
 
 
 ROOT = Path(__file__).parents[2]
+ATTACKED = ("contested", "own", "files", "quiet")
 
 
 def script(name, *words):
@@ -83,7 +81,7 @@ def test_only_the_worst_attack_has_a_row_and_figures_without_results_go(tmp_path
         same = {"variant": variant, "attackers": attackers, "goodput_share": share, "seconds": seconds}
         return [
             record("attack", work=work, latency_us={"max": 1000 * seconds * number}, **same)
-            for number, work in enumerate(CorrectClientWorkload, 1)
+            for number, work in enumerate(ATTACKED, 1)
         ]
 
     runs = [*beside("none", 0, 1, 4), *beside("barriers", 1, 0.7, 8), *beside("fickle", 1, 0.9, 8)]
@@ -213,7 +211,7 @@ def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_pat
     runs = [
         record("attack", variant=variant, work=work, attackers=count, disturbed=not count, **same)
         for variant, count in (("none", 0), ("barriers", 1))
-        for work in CorrectClientWorkload
+        for work in ATTACKED
     ]
     save(document("attack", runs), tmp_path / "attack.json")
     top = checkout(tmp_path / "top", "attack")
@@ -222,11 +220,12 @@ def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_pat
 
 
 def test_the_cost_of_faults_is_told_in_the_words_of_the_report(tmp_path):
-    made = document("levels", [record("counter", 1), record("counter", 1, 80, fault="dead")])
+    records = [record("postmark", 1), record("postmark", 1, 80, fault="dead")]
+    made = document("levels", [one | {"runs": one["runs"] * 2} for one in records])
     save(made, tmp_path / "levels.json")
     top = checkout(tmp_path / "top", "levels")
     assert build_figures(tmp_path, "--root", top).returncode == 0
-    assert conclusions.sentences(selection.tables([made])[0])[-1] in (top / "README.md").read_text()
+    assert re.findall(r"\d+%", (top / "README.md").read_text()) == ["80%"]
 
 
 def test_reading_is_shown_beside_both_peers_with_the_stale_opens_that_were_counted(tmp_path):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench.harness.result_format import complaints
+from qunfs.bench.report.json_format import Results
 from qunfs.bench.system import processes_of
 from qunfs.host import mounts
 
@@ -47,7 +47,7 @@ def result(*words: object, **options: Any) -> dict[str, Any]:
     ended = bench(*words, "--json", "-", **options)
     assert ended.returncode == 0, ended.stderr
     made: dict[str, Any] = json.loads(ended.stdout)
-    assert complaints(made) == []
+    Results().add(Path("-"), made)
     return made
 
 
