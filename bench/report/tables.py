@@ -160,7 +160,8 @@ def _notes(lines: Sequence[Line]) -> list[str]:
         if line.plain:
             notes.append(f"In a plain directory, the command takes {number(line.plain.figures.seconds)} seconds.")
         if line.is_sliced:
-            notes.append("Speeds are from time slices, under a lasting fault. The other figures are from longer runs.")
+            which = "Speeds" if all(one.is_sliced for one in lines) else "Some speeds"
+            notes.append(f"{which} are from time slices, under a lasting fault. Other figures are from longer runs.")
         elif any(row.figures.struck_after_s is not None for row in line.runs):
             notes.append("Faults strike during the run. Speeds include the stall, so short runs overstate their cost.")
         if line.case.workload == COMMAND and line.lies:
