@@ -23,7 +23,7 @@ from qunfs.base import libc
 from qunfs.base.formatting import quoted
 from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.trees import remove_tree
-from qunfs.bench.clocks import REAL_TIME, Clocks
+from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from qunfs.bench.cells.monitor import ReplicaMonitor
-from qunfs.bench.clocks import REAL_TIME, Clocks
+from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.bench.rows import Cell, Facts
 from qunfs.bench.system import System
 from qunfs.cluster.times import DEFAULT_TIMES, Times

@@ -14,11 +14,11 @@ import trio
 from qunfs.admin.health.replicas import Suspect, as_suspect
 from qunfs.base.exception_groups import main_error
 from qunfs.bench.harness.metered_service import MeteredService, Task, open_bench, require_ok
+from qunfs.bench.jobs import postmark_trace
+from qunfs.bench.jobs.direct_postmark import PostmarkReplayer
+from qunfs.bench.jobs.postmark_program import STEP_SECONDS, Phase, Progress, Result
+from qunfs.bench.jobs.postmark_trace import ActionKind
 from qunfs.bench.system import System
-from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
-from qunfs.bench.workloads.postmark import postmark_trace
-from qunfs.bench.workloads.postmark.postmark import STEP_SECONDS, Phase, Progress, Result
-from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
 from qunfs.objects.ids import ROOT
 
 

@@ -7,9 +7,9 @@ from msgspec import structs
 
 from qunfs.bench.cells.pool import Pool
 from qunfs.bench.cells.target import Access, Strike, Target
-from qunfs.bench.clocks import Clocks
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.measure.scheduler import Plan, Scheduler
+from qunfs.bench.prediction.clocks import Clocks
 from qunfs.bench.rows import Cell, Facts, Kind, Origin
 
 ORIGIN = Origin("qunfs bench", "", frozendict(), frozendict())

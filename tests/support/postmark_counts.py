@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from qunfs.bench.workloads.postmark.postmark import Counts, run
+from qunfs.bench.jobs.postmark_program import Counts, run
 
 STANDARD_COUNTS = Counts(created=14928, read=10018, appended=9954, deleted=14928)
 """The counts that a run with 5000 files and 20000 transactions must report."""

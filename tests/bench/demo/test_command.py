@@ -17,11 +17,11 @@ from qunfs.bench.commands.output import sink
 from qunfs.bench.demo import command as demo
 from qunfs.bench.demo import view as demo_view
 from qunfs.bench.demo.replay import PostmarkReplay
+from qunfs.bench.jobs import postmark_program
+from qunfs.bench.jobs.direct_postmark import PostmarkReplayer
+from qunfs.bench.jobs.postmark_trace import Action
 from qunfs.bench.measure import origin
 from qunfs.bench.report import conclusions
-from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
-from qunfs.bench.workloads.postmark import postmark
-from qunfs.bench.workloads.postmark.postmark_trace import Action
 from qunfs.host import fuse_checks
 from qunfs.protocol.model.errors import LocalError
 from tests.support.killing import kill_replica
@@ -77,12 +77,12 @@ def test_the_client_catches_the_liar_and_the_table_comes_last(mounted, monkeypat
     ("round_s", "transactions_max", "rounds"), [(0.125, 9999, 8), (0.5, 9999, 2), (4.0, 9999, 1), (0.125, 40, 2)]
 )
 def test_a_stage_ends_in_time_even_if_the_liar_goes_unnoticed(monkeypatch, tmp_path, round_s, transactions_max, rounds):
-    counts = postmark.Counts(1, 1, 1, 1)
+    counts = postmark_program.Counts(1, 1, 1, 1)
     steps = []
 
     def run_round(_):
         steps.append("round")
-        return postmark.Result(10, 20, counts, 0.0, round_s, 0.0, ())
+        return postmark_program.Result(10, 20, counts, 0.0, round_s, 0.0, ())
 
     faults = SimpleNamespace(faulty=[1])
     for name in ("kill", "start_liars", "falsify_answers"):
@@ -137,7 +137,7 @@ def test_the_replay_notices_lost_writes(no_device: None, monkeypatch: pytest.Mon
 
 
 def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
-    def interrupt(_: postmark.Progress) -> None:
+    def interrupt(_: postmark_program.Progress) -> None:
         raise KeyboardInterrupt
 
     with system.temporary_replicas(0, "async") as made:

@@ -13,7 +13,7 @@ import time
 import pytest
 import trio
 
-from qunfs.bench.workloads.postmark import postmark
+from qunfs.bench.jobs import postmark_program
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.host import mounts
@@ -146,7 +146,7 @@ def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind
         trio.run(forge, machines, texts[:10])
         run("cp", "-r", tree, desk / kind)
         trio.run(forge, machines, texts[10:20])
-        result = postmark.run(cold / kind, tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
+        result = postmark_program.run(cold / kind, tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
         assert not result.errors
         assert result.counts == expected_counts(tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
         assert digests(cold / kind) == digests(tree)

@@ -20,8 +20,8 @@ from typing import Any
 import pytest
 
 from qunfs.bench.adversary import malevolent
-from qunfs.bench.workloads.postmark import postmark
-from qunfs.bench.workloads.postmark.postmark import Counts
+from qunfs.bench.jobs import postmark_program
+from qunfs.bench.jobs.postmark_program import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
@@ -101,7 +101,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
     command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(six.directory), str(mountpoint)]
     subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
     try:
-        result = postmark.run(mountpoint, scratch, FILES, TRANSACTIONS)
+        result = postmark_program.run(mountpoint, scratch, FILES, TRANSACTIONS)
         assert result.complaints(expected) == []
         if kind == "wrong-data":
             _leave_one_behind(six, mountpoint)

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from qunfs.bench.jobs.postmark_file import read, require_plain_numbers
 from qunfs.bench.levels.user_command import UserCommand
-from qunfs.bench.workloads.postmark.user_file import read, require_plain_numbers
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
 from tests.support.programs import needs

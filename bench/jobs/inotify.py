@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base import libc
-from qunfs.bench.workloads.postmark.postmark import Phase
-from qunfs.bench.workloads.postmark.postmark_trace import ActionKind, actions
+from qunfs.bench.jobs.postmark_program import Phase
+from qunfs.bench.jobs.postmark_trace import ActionKind, actions
 from qunfs.protocol.model.errors import LocalError
 
 _CREATED_OR_DELETED: Final = 0x100 | 0x200

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.bench.jobs import postmark_program
+from qunfs.bench.jobs.postmark_program import Counts, Phase, PostmarkOutputParser, Progress
 from qunfs.bench.system import Interrupted, interruptible
-from qunfs.bench.workloads.postmark import postmark
-from qunfs.bench.workloads.postmark.postmark import Counts, Phase, PostmarkOutputParser, Progress
 from qunfs.protocol.model.errors import LocalError
 from tests.support.postmark_counts import expected_counts
 
@@ -62,13 +62,13 @@ def test_a_run_without_a_report_broke_off() -> None:
 
 def test_wrong_counts_and_errors_are_complaints() -> None:
     good = Counts(1, 2, 3, 4)
-    result = postmark.Result(1, 10, good, 1.0, 2.0, 1.0, ())
+    result = postmark_program.Result(1, 10, good, 1.0, 2.0, 1.0, ())
     assert result.transactions_per_s == 5.0
-    assert postmark.Result(1, 10, good, 0.0, 0.0, 0.0, ()).transactions_per_s > 0
+    assert postmark_program.Result(1, 10, good, 0.0, 0.0, 0.0, ()).transactions_per_s > 0
     assert result.complaints(good) == []
     (complaint,) = result.complaints(Counts(1, 2, 3, 5))
     assert "expected 1 created, 2 read, 3 appended, 5 deleted" in complaint
-    noisy = postmark.Result(1, 10, good, 1.0, 2.0, 1.0, tuple(f"Error: {i}" for i in range(5)))
+    noisy = postmark_program.Result(1, 10, good, 1.0, 2.0, 1.0, tuple(f"Error: {i}" for i in range(5)))
     assert noisy.complaints(good) == [
         "PostMark: Error: 0", "PostMark: Error: 1", "PostMark: Error: 2", "and 2 more errors"
     ]  # fmt: skip
@@ -78,7 +78,7 @@ def test_wrong_counts_and_errors_are_complaints() -> None:
 def test_a_real_run_counts_the_same_every_time_and_leaves_nothing(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     shown: list[Progress] = []
-    result = postmark.run(tmp_path / "run", tmp_path, 100, 500, shown.append)
+    result = postmark_program.run(tmp_path / "run", tmp_path, 100, 500, shown.append)
     assert result.complaints(expected_counts(tmp_path, 100, 500)) == []
     assert result.counts.created == result.counts.deleted > 100
     assert list((tmp_path / "run").iterdir()) == []
@@ -89,14 +89,14 @@ def test_a_real_run_counts_the_same_every_time_and_leaves_nothing(tmp_path: Path
 
 def test_sizes_that_postmark_cannot_divide_are_refused(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="10 transactions"):
-        postmark.run(tmp_path, tmp_path, 10, 9)
+        postmark_program.run(tmp_path, tmp_path, 10, 9)
     with pytest.raises(LocalError, match="counts only up to"):
-        postmark.run(tmp_path, tmp_path, 10, 2**32 + 10)
+        postmark_program.run(tmp_path, tmp_path, 10, 2**32 + 10)
 
 
 @pytest.mark.full
 def test_a_run_full_of_errors_ends_well_for_postmark_but_not_for_us(tmp_path: Path) -> None:
-    result = postmark.run(Path("/proc"), tmp_path, 10, 10)
+    result = postmark_program.run(Path("/proc"), tmp_path, 10, 10)
     assert "Error: cannot open '1' for writing" in result.errors
     assert result.complaints(expected_counts(tmp_path, 10, 10))
 
@@ -111,7 +111,7 @@ def test_postmark_is_killed_when_its_caller_fails(tmp_path: Path) -> None:
         raise LocalError("enough")
 
     with pytest.raises(LocalError, match="enough"):
-        postmark.run(tmp_path / "run", tmp_path, 5000, 20000, fail)
+        postmark_program.run(tmp_path / "run", tmp_path, 5000, 20000, fail)
     assert len(seen) == 1
     configuration = str(tmp_path / "postmark.conf").encode()
     assert not [pid for pid in filter(str.isdigit, os.listdir("/proc")) if configuration in _command_line(pid)]

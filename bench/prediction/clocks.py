@@ -9,7 +9,7 @@ something, its clock stops until they have handled that.  A server's clock advan
 syncs.  Each message carries its sender's clock, and the mount gets a reply only when its own clock has reached that.
 So the servers seem to work in parallel.
 
-This module holds the memory that the processes share.  :mod:`qunfs.bench.clocked` makes a process obey it.
+This module holds the memory that the processes share.  :mod:`qunfs.bench.prediction.clocked` makes a process obey it.
 """
 
 import contextlib
@@ -66,7 +66,7 @@ class Clocks:
 
     def wrapping(self, module: str) -> str:
         """Return the arguments to ``python -m`` that run a server's or mount's module with these clocks."""
-        return f"qunfs.bench.clocked {self.path} {module}" if self.path else module
+        return f"qunfs.bench.prediction.clocked {self.path} {module}" if self.path else module
 
 
 REAL_TIME: Final = Clocks()

@@ -18,7 +18,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.clocks import REAL_TIME, Clocks
+from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.protocol.model.errors import LocalError
 
 FILES: Final = 5000
@@ -114,6 +114,11 @@ class Result:
         if self.counts != expected:
             wrong.append(f"counts are {self.counts}; expected {expected}")
         return wrong
+
+    def check(self, expected: Counts) -> None:
+        """Raise LocalError if PostMark reported errors, or its counts differ from ``expected``."""
+        if complaints := self.complaints(expected):
+            raise LocalError("; ".join(complaints))
 
 
 class PostmarkOutputParser:

@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from qunfs.bench.clocks import PAUSED_S, Machines, on_cores
 from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.prediction.clocks import PAUSED_S, Machines, on_cores
 from qunfs.bench.system import temporary_replicas
 from tests.support.programs import needs_fuse
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from qunfs.base.formatting import plain
 from qunfs.base.text_files import decode
-from qunfs.bench.workloads.postmark.postmark import TRANSACTIONS_MIN, find_program
+from qunfs.bench.jobs.postmark_program import TRANSACTIONS_MIN, find_program
 from qunfs.protocol.model.errors import LocalError
 
 _BYTES_MAX: Final = 1 << 16

@@ -10,9 +10,9 @@ from typing import Final
 
 from qunfs.bench.harness.metered_service import MeteredService, require_ok, step
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.workloads.postmark import postmark_trace
-from qunfs.bench.workloads.postmark.postmark import Counts, Phase
-from qunfs.bench.workloads.postmark.postmark_trace import Action, ActionKind
+from qunfs.bench.jobs import postmark_trace
+from qunfs.bench.jobs.postmark_program import Counts, Phase
+from qunfs.bench.jobs.postmark_trace import Action, ActionKind
 from qunfs.nfs.types import createmode3, nfs_fh3, sattr3
 from qunfs.objects.ids import ROOT
 

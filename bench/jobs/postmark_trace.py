@@ -13,7 +13,7 @@ from enum import StrEnum
 from itertools import groupby
 from typing import Final
 
-from qunfs.bench.workloads.postmark.postmark import Counts, Phase
+from qunfs.bench.jobs.postmark_program import Counts, Phase
 from qunfs.protocol.model.errors import LocalError
 
 SEED: Final = 42

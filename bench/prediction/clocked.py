@@ -1,4 +1,4 @@
-"""Run a server or mount with :mod:`qunfs.bench.clocks`: ``python -m qunfs.bench.clocked CLOCKS MODULE ARGUMENTS...``.
+"""Run a server or mount with :mod:`.clocks`: ``python -m qunfs.bench.prediction.clocked CLOCKS MODULE ARGUMENTS...``.
 
 This replaces the sockets and the epoll objects of the process, and of the qunfs processes that it starts.  The bytes on
 the wire do not change.  Instead, the processes share a *stamp* for each direction of a connection, which is the
@@ -44,7 +44,7 @@ from typing import Any, Final
 
 from qunfs.base import libc
 from qunfs.base.own_code import module_words, python_command
-from qunfs.bench.clocks import (
+from qunfs.bench.prediction.clocks import (
     CLIENT_CORE,
     DELAY_S,
     FIRST_STAMP,

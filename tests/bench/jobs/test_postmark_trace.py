@@ -2,9 +2,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.workloads.postmark import postmark, postmark_trace
-from qunfs.bench.workloads.postmark.postmark import Phase
-from qunfs.bench.workloads.postmark.postmark_trace import ActionKind
+from qunfs.bench.jobs import postmark_program, postmark_trace
+from qunfs.bench.jobs.postmark_program import Phase
+from qunfs.bench.jobs.postmark_trace import ActionKind
 from qunfs.protocol.model.errors import LocalError
 from tests.support.postmark_counts import STANDARD_COUNTS
 
@@ -13,18 +13,18 @@ from tests.support.postmark_counts import STANDARD_COUNTS
 @pytest.mark.parametrize(("files", "transactions"), [(10, 10), (20, 60), (37, 400), (100, 3000)])
 def test_the_actions_are_postmarks(tmp_path: Path, files: int, transactions: int) -> None:
     (tmp_path / "run").mkdir()
-    result = postmark.run(tmp_path / "run", tmp_path, files, transactions)
+    result = postmark_program.run(tmp_path / "run", tmp_path, files, transactions)
     assert postmark_trace.counts(files, transactions) == result.counts
 
 
 @pytest.mark.full
 def test_a_size_is_refused_exactly_if_postmark_runs_out_of_files(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
-    assert postmark_trace.counts(5, 11) == postmark.run(tmp_path / "run", tmp_path, 5, 11).counts
+    assert postmark_trace.counts(5, 11) == postmark_program.run(tmp_path / "run", tmp_path, 5, 11).counts
     with pytest.raises(LocalError, match="runs out of files after 11 transactions if it begins with 5; give fewer"):
         postmark_trace.counts(5, 12)
     with pytest.raises(LocalError, match="has run out of files; give fewer transactions or more files"):
-        postmark.run(tmp_path / "run", tmp_path, 5, 12)
+        postmark_program.run(tmp_path / "run", tmp_path, 5, 12)
 
 
 def test_the_standard_size() -> None:
