@@ -72,7 +72,7 @@ def test_too_few_descriptors_are_refused(monkeypatch):
         trio.run(connected(Mock(), ["name"] * 10, 6).__aenter__)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_run_counts_all_processes_but_not_the_warm_up(tmp_path):
     meter = Meter(Case(workload="w", operation="o"), FakeTarget(tmp_path), Strike(), list, Mock())
     with client_processes([partial(counting, 1), partial(counting, 2)], tmp_path, environment=FOUND) as clients:
@@ -82,7 +82,7 @@ def test_a_run_counts_all_processes_but_not_the_warm_up(tmp_path):
     assert (figures.operations, figures.round_trips_per_op, clients.done) == (15, 2, 30)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(("function", "cause"), [(refuse, "no such counter"), (die, "exited")])
 def test_a_failed_process_is_one_error(tmp_path, function, cause):
     with (
