@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from statistics import fmean, median, pstdev
-from typing import Final
+from typing import Final, Literal
 
 from qunfs.bench.cells.target import OnStep, Strike, Target
 from qunfs.bench.measure import usage
@@ -45,6 +45,8 @@ class Timed:
     metric: Metric | None = None
     system_calls: int | None = None
     extra: dict[str, Scalar] = field(default_factory=dict)
+    projected_from: Literal["busiest", "all"] | None = "busiest"
+    """Whose processor time gives the projection.  That of all servers includes what they do for each other."""
     is_in_whole: bool = True
     """False for a part that does not count towards the whole run."""
 
@@ -155,6 +157,7 @@ class Meter:
             return per(total, done) if is_counted else per(counts[names[0]], done) if names[0] in counts else None
 
         busiest_s = max(each_us) * 1e-6 * (counted("round_trips") or 0)
+        capacities = {"busiest": per(n / q, busiest_s), "all": per(n * done, sum(cpu_s)), None: 0.0}
         # Both ends count the bytes between servers.
         peer_bytes = max(0.0, per(servers_bytes, done) - (counted("wire_bytes") or 0)) / 2
         connections = sum(server.figure("connections") for server in self._servers)
@@ -183,7 +186,7 @@ class Meter:
                 significant(max(self._server_mb, default=0)) or None,
                 significant(max(self._mount_mb, *[used.timed.client_mb for used in parts])),
             ),
-            projected_ops_per_s=per(n / q, busiest_s) if busiest_s and seconds >= _COUNTABLE_S else None,
+            projected_ops_per_s=(capacities[own.projected_from] or None) if seconds >= _COUNTABLE_S else None,
             foreign_cpu=significant(foreign),
             stolen_cpu=significant(stolen),
             disturbed=foreign > FOREIGN_MAX,

@@ -11,9 +11,9 @@ from typing import Final
 import msgpack
 import trio
 
-from qunfs.bench.harness.replicas import ReplicaMonitor
+from qunfs.bench.cells.monitor import ReplicaMonitor
+from qunfs.bench.jobs.counter_calls import fetch_of, increment_of
 from qunfs.bench.system import uninterrupted
-from qunfs.bench.workloads.counters.counter_client import fetch_of, increment_of
 from qunfs.client.driver.client import QuClient
 from qunfs.objects.ids import COUNTERS_MAX, FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
@@ -52,18 +52,19 @@ def scratch_counters(servers: ReplicaMonitor, counters_from: Callable[[int], Seq
 
 def _claim(servers: ReplicaMonitor, counter: int, claims: dict[int, bool]) -> bool:
     """Return whether a counter has become ours.  Enter it in ``claims`` if its partner was incremented."""
-    if not (_value(servers, counter) or _value(servers, counter - _TO_PARTNER)):
+    if not (value_of(servers, counter) or value_of(servers, counter - _TO_PARTNER)):
         claims[counter] = _add(servers, counter - _TO_PARTNER, 1) == 1
     return claims.get(counter, False)
 
 
 def _reset(servers: ReplicaMonitor, counter: int) -> None:
     # Check again after each reset, because an interrupted increment may still take effect.
-    while value := _value(servers, counter):
+    while value := value_of(servers, counter):
         _add(servers, counter, -value)
 
 
-def _value(servers: ReplicaMonitor, counter: int) -> int:
+def value_of(servers: ReplicaMonitor, counter: int) -> int:
+    """Return a counter's value.  Raises LocalError."""
     return int(msgpack.unpackb(servers.query(fetch_of(counter)).value))
 
 

@@ -1,8 +1,7 @@
 """Replicas and clients with a protocol feature patched out, to measure that feature's cost (paper, Figure 5).
 
-Run ``python -m qunfs.bench.workloads.counters.hypothetical replica DIR --server I --assume KIND`` and ``... client KIND
-DIR``.  They monkey-patch the protocol, so both sides must run as pure Python (QUNFS_PURE=1).  They are useful only for
-benchmarks.
+Run ``python -m qunfs.bench.jobs.hypothetical replica DIR --server I --assume KIND`` and ``... client KIND
+DIR``.  They monkey-patch the protocol, so both sides restart themselves as pure Python.
 
 An *authenticator* is the vector of MACs, one for each server, with which a replica vouches for its history of an
 object.
@@ -10,6 +9,7 @@ object.
 
 import argparse
 import logging
+import os
 import random
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -21,7 +21,7 @@ from qunfs.cluster import load as load_cluster
 from qunfs.protocol.model.errors import LocalError
 
 # These must be lazy, because most of them depend on the MAC size, which `assume` changes first.
-lazy from qunfs.bench.workloads.counters import counter_client
+lazy from qunfs.bench.measure import client_loop
 lazy from qunfs.cli.main import plain_errors
 lazy from qunfs.host import processes
 lazy from qunfs.protocol.client.server_choice import ServerSuspicion
@@ -127,11 +127,10 @@ def _replica(options: argparse.Namespace) -> int:
 
 def _client(options: argparse.Namespace) -> int:
     assume(options.assume)
+    return client_loop.main()
 
-    return counter_client.main()
 
-
-def main(arguments: Sequence[str] | None = None) -> int:
+def main() -> int:
     """Run a replica until SIGTERM, or run a client process.  Return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
     roles = parser.add_subparsers(dest="role", required=True)
@@ -143,7 +142,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     client = roles.add_parser("client", help="run a client process of the counter benchmark")
     client.add_argument("assume", choices=ASSUMPTIONS, help="the protocol change to apply")
     client.add_argument("directory", type=Path, metavar="DIR", help="the directory of its log")
-    options = parser.parse_args(arguments)
+    options = parser.parse_args()
+    if native.active():
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, native.PURE: "1"})  # noqa: S606
     with plain_errors("qunfs", 1):
         return _replica(options) if options.role == "replica" else _client(options)
 
