@@ -11,14 +11,14 @@ from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.bench.measure.job import Job
 lazy from qunfs.bench.measure.origin import this_origin
 lazy from qunfs.bench.measure.scheduler import Plan, Scheduler
-lazy from qunfs.bench.rows import Cell
+lazy from qunfs.bench.rows import Cell, Row
 lazy from qunfs.bench.system import interruptible
 
 
 def run(
     context: typer.Context, workload: str, *groups: tuple[Sequence[Job], Sequence[Cell]], plan: Plan | None = None
-) -> None:
-    """Measure one group after the other.  The plan is that of --repeat and --attempts, unless one is given."""
+) -> list[Row]:
+    """Measure one group after the other, and return the rows.  The default plan is that of --repeat and --attempts."""
     plan = plan or Plan(context.params.get("repeat", 1), context.params.get("attempts", 1))
     access = access_of(context)
     with interruptible(), HeartbeatProgress() as view, outputs_of(context, workload, view) as outputs:
@@ -27,3 +27,4 @@ def run(
         if not scheduler.rows:
             raise LocalError("nothing was measured: make the runs longer, so that the faults can strike")
         outputs.finish(scheduler.rows, scheduler.missed)
+    return scheduler.rows

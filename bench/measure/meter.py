@@ -78,10 +78,12 @@ class Meter:
         """Shows a line about the progress of the run."""
         self.silent: set[int] = set()
         """The servers that gave no status at the start or the end of a part."""
+        self.own_pids: set[int] = set()
+        """Daemons that the job has started, which would otherwise count as other programs."""
         self._case = case
         self._target = target
         self._strike = strike
-        self._pids = pids
+        self._pids = lambda: [*pids(), *self.own_pids]
         self._parts: dict[Case, dict[str, _Used]] = defaultdict(dict)
         self._wholes: dict[Case, Timed] = {}
         self._sliced: list[tuple[Case, str, Figures]] = []

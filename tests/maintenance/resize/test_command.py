@@ -14,7 +14,7 @@ import qunfs as api
 from qunfs import cluster
 from qunfs.admin.health.probe import COUNTER
 from qunfs.admin.servers import running_here
-from qunfs.bench.workloads.scale import dumping
+from qunfs.bench.jobs import tree_dump
 from qunfs.client.driver.client import open_client
 from qunfs.cluster import history, resizing
 from qunfs.cluster.file import parse, text_of
@@ -261,7 +261,7 @@ def test_users_objects_and_registers_move(tmp_path):
 
 def test_a_large_directory_arrives_whole(tmp_path):
     c = tmp_path / "c"
-    dumping.write(tmp_path / "in.dump", 5000, 5000)
+    tree_dump.write(tmp_path / "in.dump", 5000, 5000)
     with running(c):
         done("load", tmp_path / "in.dump", c)
         done("dump", c, tmp_path / "before.dump")

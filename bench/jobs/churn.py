@@ -1,4 +1,4 @@
-"""The soak workload: a fixed number of files, of which each transaction replaces one, appends to one and reads one."""
+"""A fixed number of files, of which each transaction replaces one, appends to one and reads one."""
 
 import os
 from dataclasses import dataclass
@@ -32,22 +32,18 @@ class _File:
 class ChurnWorkload:
     """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data.
 
-    It starts without files.  The caller first calls :meth:`grow` once for each file that it wants.  After that,
-    :meth:`transaction` keeps their number constant.  The *live* files are those that should exist at present.
+    It makes ``files`` files in the new directory ``top``.  The *live* files are those that should exist at present.
     """
 
-    def __init__(self, top: Path) -> None:
+    def __init__(self, top: Path, files: int) -> None:
         self._top = top
         self._rng = Random(1)  # noqa: S311 - every run does the same
         self._live: list[_File] = []
         self._created = 0
-
-    def grow(self) -> None:
-        """Create one more file during setup.  Files fill the directories d0, d1, ..., with ``PER_DIRECTORY`` each."""
-        directory = self._top / f"d{len(self._live) // PER_DIRECTORY}"
-        if not len(self._live) % PER_DIRECTORY:
-            directory.mkdir()
-        self._live.append(self._create(directory))
+        for first in range(0, files, PER_DIRECTORY):
+            directory = top / f"d{first // PER_DIRECTORY}"
+            directory.mkdir(parents=True)
+            self._live += [self._create(directory) for _ in range(min(PER_DIRECTORY, files - first))]
 
     def _create(self, directory: Path) -> _File:
         self._created += 1

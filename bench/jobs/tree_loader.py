@@ -1,26 +1,25 @@
 """Fill an empty cluster with a tree of small files through ``qunfs load``, which is much faster than a mount."""
 
-import subprocess
+from pathlib import Path
 from typing import Final
 
 import trio
 
-from qunfs.bench.harness.runs import OnProgress
-from qunfs.bench.system import System, command_line
-from qunfs.bench.workloads.scale import dumping
+from qunfs.bench.cells.target import OnStep
+from qunfs.bench.jobs import tree_dump
+from qunfs.bench.system import System, command_line, run_checked
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.maintenance.upkeep.server_group import CONNECT_S
 from qunfs.net.blocks.messages import NAMES_MAX
 from qunfs.net.blocks.names import name_of
 from qunfs.net.blocks.placing import preferred
-from qunfs.protocol.model.errors import LocalError
 
 ENTRIES: Final = 100
 """Number of files per directory."""
 
 
-def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> list[bytes]:
+def fill(system: System, files: int, step: OnStep, file_bytes: int = 0) -> list[bytes]:
     """Load a tree of ``files`` files, and return the names of their blocks.  Raises LocalError.
 
     With replicated contents, each file has one block: its number, padded to ``file_bytes``.  It is stored on its
@@ -28,7 +27,7 @@ def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> l
     """
     step(f"loading {files:,} files")
     if not system.cluster.replicates_contents:
-        _load(system, files, None)
+        load(system, files, ENTRIES)
         return []
     seal = ContentsCipher(system.cluster.contents_key())
     names = list[bytes]()
@@ -54,12 +53,18 @@ def fill(system: System, files: int, step: OnProgress, file_bytes: int = 0) -> l
     trio.run(put)
     # A root hash is the depth of the file's tree of blocks, here 0, followed by the name of the top block.  A file has
     # at least 21 bytes: its number in 20 digits, and a dot.
-    _load(system, files, lambda number: (b"\0" + names[number], max(21, file_bytes)))
+    load(system, files, ENTRIES, lambda number: (b"\0" + names[number], max(21, file_bytes)))
     return names
 
 
-def _load(system: System, files: int, contents: dumping.Contents | None) -> None:
+def load(system: System, files: int, entries: int, contents: tree_dump.Contents | None = None) -> None:
+    """Load a tree with ``entries`` files in each directory, but store no blocks.  Raises LocalError."""
     path = system.scratch / "tree.dump"
-    dumping.write(path, files, ENTRIES, contents)
-    if subprocess.run(command_line(system, "load", str(path)), capture_output=True, check=False).returncode:
-        raise LocalError("the tree could not be loaded; see whether memory or disk ran out")
+    tree_dump.write(path, files, entries, contents)
+    run_checked(command_line(system, "load", str(path)))
+
+
+def path_of(top: Path, number: int) -> Path:
+    """Return the path of a file that :func:`fill` has loaded, on a mount at ``top``."""
+    places = zip(tree_dump.NAMES, divmod(number, ENTRIES), strict=True)
+    return top.joinpath(*((pattern % place).decode() for pattern, place in places))

@@ -1,5 +1,6 @@
 """Write the dump of a synthetic tree, which is the quickest way to fill a cluster."""
 
+import os
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from itertools import chain
@@ -51,7 +52,7 @@ def _directory(obj: int, names: int) -> DirectoryLine:
 
 def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
     links = 2 if kind is ftype3.NF3DIR else 1
-    return Attributes(kind, 0o755, links, 1000, 1000, size, (0, 0), _TIME, _TIME, _TIME, store, 0)
+    return Attributes(kind, 0o755, links, os.getuid(), os.getgid(), size, (0, 0), _TIME, _TIME, _TIME, store, 0)
 
 
 def write(path: Path, files: int, entries: int, contents: Contents | None = None) -> int:

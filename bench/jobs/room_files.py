@@ -11,18 +11,18 @@ from typing import Final
 
 import trio
 
-from qunfs.bench.harness.closed_loop import expected_error
-from qunfs.bench.harness.metered_service import require_ok
-from qunfs.bench.harness.replicas import ReplicaMonitor
+from qunfs.base.exception_groups import main_error
+from qunfs.bench.cells.monitor import ReplicaMonitor
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
 from qunfs.cluster import Cluster
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import createmode3, sattr3
+from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
 LOOPS: Final = 16
@@ -31,12 +31,18 @@ _SIZE_MAX: Final = 100_000
 
 
 @contextlib.asynccontextmanager
-async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
+async def holding_client(cluster: Cluster, name: str) -> AsyncIterator[QuClient]:
     """Yield a client that takes delegations as a mount does, because the replicas use space to record them too."""
-    client = LeaseHoldingClient(cluster, None, REGISTRY, HISTORIES_KEPT)
+    client = LeaseHoldingClient(cluster, name, REGISTRY, HISTORIES_KEPT)
     async with client.running():
         client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
         yield client
+
+
+def require_ok(status: nfsstat3, procedure: str) -> None:
+    """Raise LocalError unless an NFS procedure has succeeded."""
+    if status is not nfsstat3.NFS3_OK:
+        raise LocalError(f"{procedure} failed with {status.name}; see the logs of the replicas")
 
 
 class FileWorkload:
@@ -96,7 +102,7 @@ class FileWorkload:
         try:
             self._servers.run(run)
         except ExceptionGroup as group:
-            raise expected_error(group) or group from None
+            raise main_error(group) from None
 
     def _name(self) -> bytes:
         self._names += 1

@@ -1,0 +1,66 @@
+"""The cost of a resize, and how long programs wait for it.
+
+A resize copies the data while mounts work.  Then it *seals* the old servers, which refuse all clients from then on.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from qunfs.bench.cells.target import Target
+from qunfs.bench.jobs.probed_tree import Span, probed_tree
+from qunfs.bench.jobs.tree_loader import fill
+from qunfs.bench.jobs.whole_cluster import WholeClusterJob
+from qunfs.bench.measure.meter import Meter, per
+from qunfs.bench.rows import Case, Scalar
+from qunfs.protocol.model.errors import LocalError
+
+_SEALING: Final = "sealing the old servers"
+_PAUSED: Final = re.compile(r"the servers paused for ([\d.]+) s")
+
+
+@dataclass
+class Resize(WholeClusterJob):
+    """Resize a cluster with `files` files to b=`to`, beside a busy mount."""
+
+    files: int = 10_000
+    to: int = 2
+    alone_s: float = 3.0
+    """How long the mount's speed is measured before the resize, after a warm-up of the same length."""
+
+    @property
+    def case(self) -> Case:
+        return Case(workload="resize", operation="resize", settings=frozendict(files=self.files, to_b=self.to))
+
+    def check(self) -> None:
+        self.require(files=1, to=0, alone_s=0)
+
+    def run(self, target: Target, meter: Meter) -> None:
+        if target.cell.b == self.to:
+            raise LocalError(f"the cluster begins with b={self.to}: give another level with to=B")
+        fill(target.system, self.files, meter.progress)
+        with probed_tree(target, meter, self.files) as tree:
+            tree.speed(self.alone_s)
+            alone_per_s = tree.speed(self.alone_s)
+            target.servers.dead.update(range(target.servers.n))  # The old servers will not give their status again.
+            ran = tree.command("resize", f"resize -b {self.to}", pause_s=0)
+            meter.silent.clear()
+            tree.transaction()
+        sealed = next((at for line, at in ran.lines.items() if line.startswith(_SEALING)), None)
+        if sealed is None:
+            raise LocalError("qunfs resize did not report when it sealed the old servers")
+        paused = _PAUSED.search("\n".join(ran.lines))
+        meter.whole().extra |= effect_on_mount(Span(ran.began, sealed), ran.waits)
+        meter.whole().extra |= {"alone_per_s": alone_per_s, "servers_pause_s": float(paused[1]) if paused else None}
+
+
+def effect_on_mount(copy: Span, waits: Sequence[Span]) -> dict[str, Scalar]:
+    """Sort the probe's transactions by the end of the copy.  The pause is the longest one that reaches past it."""
+    pause = max((wait for wait in waits if wait.ended > copy.ended), key=lambda wait: wait.seconds, default=None)
+    return {
+        "copy_s": copy.seconds,
+        "pause_s": None if pause is None else pause.seconds,
+        "other_wait_s": max((wait.seconds for wait in waits if wait is not pause), default=None),
+        "beside_per_s": per(sum(wait.ended <= copy.ended for wait in waits), copy.seconds),
+    }
