@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.bench.workloads.counters.counter_client import increment_of
+from qunfs.bench.jobs.counter_calls import increment_of
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, config_updates, create, load
 from qunfs.host import mounts, processes, reloading

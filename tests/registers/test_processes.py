@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.bench.workloads.counters.counter_client import increment_of
+from qunfs.bench.jobs.counter_calls import increment_of
 from qunfs.client.driver.client import open_client
 from qunfs.client.driver.registers import open_registers
 from qunfs.host import processes

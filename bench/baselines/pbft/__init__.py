@@ -27,7 +27,7 @@ One optimisation is not in the papers, and is added because the Q/U client has i
 client process are sent as one *bundle* with a single authenticator.
 
 :mod:`core` holds the protocol, without I/O or clocks.  Read it first.  :mod:`keys` creates clusters, :mod:`service` and
-:mod:`driver` connect the core to qunfs's network code, and :mod:`runner` runs the benchmark.
+:mod:`driver` connect the core to qunfs's network code.  :mod:`qunfs.bench.jobs.counter` runs the benchmark.
 """
 
 import qunfs as qunfs  # Importing qunfs first enables the compiled modules before this package imports any.

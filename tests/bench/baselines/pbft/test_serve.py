@@ -8,7 +8,7 @@ import trio
 
 from qunfs import cluster
 from qunfs.base import records
-from qunfs.bench.baselines.pbft import driver, keys, runner
+from qunfs.bench.baselines.pbft import driver, keys, serve
 from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
@@ -32,7 +32,7 @@ def group(tmp_path: Path):
     made = keys.create(tmp_path / "cluster", 1, 3)
     arguments = ["--durability", "async", "--tuning", records.save(SMALL).decode()]
     try:
-        processes.start_and_wait(made, range(made.n), arguments, module=runner.SERVE)
+        processes.start_and_wait(made, range(made.n), arguments, module=serve.__name__)
         trio.run(met, made)
         yield made
     finally:
@@ -133,4 +133,4 @@ def test_a_replica_that_has_run_is_not_started_again(group: cluster.Cluster) -> 
     trio.run(run)
     processes.stop(group, [2])
     with pytest.raises(LocalError, match="cannot catch up: make a new cluster"):
-        processes.start_and_wait(group, [2], module=runner.SERVE)
+        processes.start_and_wait(group, [2], module=serve.__name__)
