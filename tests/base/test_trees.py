@@ -86,6 +86,6 @@ def test_no_other_code_removes_trees() -> None:
     found = {str(path.relative_to(native.ROOT)) for path in sources if removal.search(path.read_text())}
     assert found == {
         "qunfs/base/trees.py",
-        "bench/workloads/work/steps.py",  # It times rm on its own files.
+        "bench/jobs/work/steps.py",  # It times rm on its own files.
         "fuse_client/binding/hooks_library.py",  # setup.py runs it, so it cannot import qunfs.
     }

@@ -26,7 +26,7 @@ RULES = {
     ),
     "use records.load": (
         r"json\.loads?\(",
-        ("base/records.py", "bench/workloads/work/programs.py"),  # The second runs without qunfs on its path.
+        ("base/records.py", "bench/jobs/work/programs.py"),  # The second runs without qunfs on its path.
     ),
     "declare it in QueryUpdate": (r"(get|has)attr\([\w.]*core,", ()),
     "use plain": (r"isprintable\(\).* else |unicode_escape", (FORMATTING,)),

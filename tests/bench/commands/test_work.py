@@ -1,4 +1,4 @@
-"""``qunfs bench work --reading`` on real mounts."""
+"""``qunfs bench work`` on real mounts."""
 
 import json
 import os
@@ -8,7 +8,6 @@ from statistics import geometric_mean
 
 import pytest
 
-from qunfs.bench.commands import work
 from qunfs.bench.system import QUNFS
 from qunfs.cli import main as program
 from tests.bench.commands.commands import bench, result
@@ -23,10 +22,21 @@ SMALL = ("work", "--reading", "--faults", "0", "--entries", "10", "--attempts", 
 
 
 @needs_fuse
+@needs("git", "make", "rsync")
+def test_work_is_compared_step_by_step(place):
+    ours, passthrough, _ = result("work", *SMALL[2:], "--in", place)["results"]
+    assert [part["cold"] for part in ours["parts"]] == [False] * 10 + [True]
+    shares = [other["seconds"] / one["seconds"] for one, other in zip(ours["parts"], passthrough["parts"], strict=True)]
+    assert [part["share_of_passthrough"] for part in ours["parts"]] == pytest.approx(shares, rel=0.01)
+    assert ours["share_of_passthrough"] == pytest.approx(geometric_mean(shares[:-1]), rel=0.01)
+    assert ours["latency_is_bound"]
+
+
+@needs_fuse
 def test_six_steps_count_for_the_mean_and_no_open_is_stale(place):
     (one,) = result(*SMALL, "--in", place)["results"]
     assert (one["workload"], one["contents"], one["stale_opens"]) == ("reading", "replicated", 0)
-    assert (one["open_round_trips"], one["delay_line"]) == (None, False)
+    assert (one["open_round_trips"], one.get("delay_line")) == (None, None)
     assert len(one["parts"]) == 6
     assert one["ops_per_s"] == pytest.approx(geometric_mean(part["ops_per_s"] for part in one["parts"]), rel=0.01)
     assert one["mount_cpu_s"] > 0
@@ -78,20 +88,15 @@ def test_lack_of_root_and_a_wrong_mount_option_are_found_before_the_tree_is_made
     assert (ended.value.code, why in said, "generating" in said) == (1, True, False)
 
 
-def test_the_table_has_the_stale_opens_of_all_rounds():
-    cell = dict(work._READING_COLUMNS)["stale opens"]
-    mean = {"opens": 20, "stale_opens": 0, "runs": [{"stale_opens": count} for count in (0, 0, 5)]}
-    assert (cell(mean), cell({"operation": "grep"})) == ("5 of 60", "-")
-
-
 @pytest.mark.parametrize(
     ("words", "why"),
     [
         ("--reading --steps untar", "choose from ls-l"),
-        ("--reading --plot p", "does not take --plot"),
+        ("--reading --contents local", "leave out --contents"),
         ("--reading --rival a=x", "give --rival-mount a=COMMAND"),
         ("--reading --rival-mount a=x", "the name of a --rival"),
-        ("--rival a=x --rival-mount a=x", "is for --reading"),
+        ("--files 5", "leave out --files"),
+        ("--steps rm-all,cold-ls", "nothing for cold-ls"),
     ],
 )
 def test_mistakes_cost_no_run(words, why, tmp_path):

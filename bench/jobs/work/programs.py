@@ -1,4 +1,4 @@
-"""The programs of :mod:`everyday`, run as ``python programs.py NAME COUNT`` in a new directory below their input.
+"""The programs of the everyday steps, run as ``python programs.py NAME COUNT`` in a new directory below their input.
 
 Starting Python or fio takes longer than some jobs, so each program writes its own time to $SOURCE/seconds.  What it
 prints is compared with its output in an ordinary directory.  This file runs without qunfs on its path.
@@ -37,8 +37,8 @@ def _timed(*, writes: bool = True) -> Iterator[None]:
 
 
 def _fio(count: int, side: str, *options: str) -> None:
-    """Run fio on ``count`` random pages with checksums.  The working directory's name decides offsets and data."""
-    seed = Random(Path.cwd().name).getrandbits(31)  # noqa: S311 - the check must repeat it
+    """Run fio on ``count`` random pages with checksums.  The run's directory name decides offsets and data."""
+    seed = Random(Path.cwd().parent.name).getrandbits(31)  # noqa: S311 - the check must repeat it
     common = f"--name=job --thread --bs=4k --io_size={4 * count}k --randseed={seed} --verify=crc32c --verify_fatal=1"
     command = ["fio", *common.split(), "--verify_state_save=0", "--output-format=json", *options]
     output = subprocess.check_output(command, text=True)

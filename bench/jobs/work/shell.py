@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.workloads.postmark.postmark import END_SECONDS_MAX
 from qunfs.protocol.model.errors import LocalError
 
+_END_SECONDS_MAX: Final = 1.0
 _PACKAGES: Final = {"cc": "gcc", "find": "findutils", "md5sum": "coreutils", "rm": "coreutils"}
 """Map from program to its Debian package, for packages that are not named after the program."""
 _ENVIRONMENT: Final = {"LC_ALL": "C", "GIT_CONFIG_NOSYSTEM": "1"}
@@ -43,7 +43,7 @@ def run(command: str, directory: Path, source: Path) -> list[str]:
     except BaseException:
         with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
             os.killpg(child.pid, signal.SIGKILL)
-            child.communicate(timeout=END_SECONDS_MAX)
+            child.communicate(timeout=_END_SECONDS_MAX)
         raise
     if child.returncode != 0:
         error_lines = errors.strip().splitlines() or [f"exit code {child.returncode}"]
