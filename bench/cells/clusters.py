@@ -20,7 +20,9 @@ from qunfs.bench.system import System, mount_command, run_checked, storage_of, t
 from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.daemons.mount_options import parse_options, typed_options
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import threshold
 lazy from qunfs.bench.baselines.pbft import driver, keys
+lazy from qunfs.bench.cells.hosts.controller import HostsLauncher, require_usable
 
 _PBFT_SERVE: Final = "qunfs.bench.baselines.pbft.serve"
 _MEET_SECONDS_MAX: Final = 60.0
@@ -29,7 +31,14 @@ _MEET_SECONDS_MAX: Final = 60.0
 class Site:
     """A running cluster.  ``faults`` is None for one that must not be struck."""
 
-    def __init__(self, servers: ReplicaMonitor, mount_clients: list[str], faults: FaultInjector | None = None) -> None:
+    def __init__(
+        self,
+        servers: ReplicaMonitor,
+        mount_clients: list[str],
+        faults: FaultInjector | None = None,
+        hosts: HostsLauncher | None = None,
+    ) -> None:
+        self._hosts = hosts
         self.servers = servers
         self.system = servers.system
         self.faults = faults
@@ -68,15 +77,19 @@ class Site:
     def found(self, cell: Cell, silent: Set[int]) -> tuple[Cell, Facts]:
         """Do what :meth:`Target.found` says."""
         victims = self.faults.victims(cell.fault) if self.faults else ()
-        return cell, structs.replace(self.facts, struck=tuple(sorted({*victims, *silent})))
+        facts = self._hosts.described(self.facts) if self._hosts else self.facts
+        return cell, structs.replace(facts, struck=tuple(sorted({*victims, *silent})))
 
 
 def temporary_site(stack: ExitStack, cell: Cell, needs: Needs, access: Access, on_step: OnStep) -> Site:
     """Run a new cluster of qunfs or PBFT until ``stack`` ends.  Raises LocalError."""
-    if cell.hosts:
-        raise LocalError("servers start only on this machine; start your own cluster, and name it with --cluster")
     is_pbft = cell.kind is Kind.PBFT
     directory = stack.enter_context(temporary_directory(access.place, on_step))
+    hosts = None
+    if cell.hosts:
+        on_step(f"{cell.name}: connecting to the hosts")
+        require_usable(cell.hosts)
+        hosts = HostsLauncher(stack, cell.hosts, threshold(cell.b or 0, cell.t).n)
     on_step(f"{cell.name}: making keys and certificates")
     if is_pbft:
         made = keys.create(directory / "cluster", cell.b or 0, needs.clients)
@@ -86,6 +99,7 @@ def temporary_site(stack: ExitStack, cell: Cell, needs: Needs, access: Access, o
             directory / "cluster",
             b=cell.b or 0,
             t=cell.t,
+            addresses=hosts.addresses(has_blocks=cell.contents == "replicated") if hosts else None,
             clients=count,
             contents=cell.contents or "local",
             times=needs.times,
@@ -104,14 +118,16 @@ def temporary_site(stack: ExitStack, cell: Cell, needs: Needs, access: Access, o
     system.mountpoint.mkdir()
     system.scratch.mkdir()
     on_step(f"{cell.name}: starting the replicas, {made.n} of them")
-    launcher = LocalLauncher(system, _PBFT_SERVE if is_pbft else needs.module, needs.arguments)
+    if hosts:
+        hosts.install(system, access.place)
+    launcher = hosts or LocalLauncher(system, _PBFT_SERVE if is_pbft else needs.module, needs.arguments)
     launcher.start(range(made.n))
     servers = stack.enter_context(observed(system, driver.open_client(made) if is_pbft else None))
     if is_pbft:
         _await_meeting(servers)
         servers.q = servers.n  # In PBFT, all replicas handle each operation.
         return Site(servers, [])
-    return Site(servers, names[needs.clients :], FaultInjector(servers, launcher))
+    return Site(servers, names[needs.clients :], FaultInjector(servers, launcher), hosts)
 
 
 def _await_meeting(group: ReplicaMonitor) -> None:

@@ -145,7 +145,7 @@ class ExistingSite(Site):
 
 def require_harmless(needs: Needs) -> None:
     """Raise LocalError if a job needs to set up, change or damage its cluster."""
-    if needs != Needs(clients=needs.clients, mounts=needs.mounts):
+    if not needs.is_only_client:
         raise LocalError("this job changes its cluster, or starts the servers in its own way; leave out --cluster")
 
 

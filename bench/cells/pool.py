@@ -35,6 +35,18 @@ def site_of(cell: Cell) -> Cell:
     )
 
 
+def _require_distributable(cell: Cell, needs: Needs) -> None:
+    """Raise LocalError if a cell or its job works only with servers on this machine."""
+    local = {
+        "the prediction": cell.prediction,
+        "PBFT": cell.kind is Kind.PBFT,
+        "--delay beside a rival": cell.delay_line and cell.delay_ms,
+        "this job": not needs.is_only_client,
+    }
+    for what in filter(local.get, local):
+        raise LocalError(f"{what} needs the servers on this machine; leave out --hosts")
+
+
 class Pool(ExitStack):
     """Running cells.  Leaving the block stops them all, and removes their files.
 
@@ -54,6 +66,8 @@ class Pool(ExitStack):
         """Return a running cell, on the cluster of an earlier one if it can share that.  Raises LocalError."""
         if cell.cluster:
             require_harmless(needs)
+        if cell.hosts:
+            _require_distributable(cell, needs)
         if cell.cluster or cell.kind not in (Kind.QUNFS, Kind.PBFT):
             needs = Needs()
         if (cell, needs) not in self._targets:

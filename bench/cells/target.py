@@ -34,6 +34,11 @@ class Needs:
     is_used_up: bool = False
     """True if a run changes the cluster for good, so that each needs a new one.  A user's cluster is then refused."""
 
+    @property
+    def is_only_client(self) -> bool:
+        """True if the job only uses a cluster as its clients do, so that the servers may run anywhere."""
+        return self == Needs(clients=self.clients, mounts=self.mounts)
+
 
 @dataclass(frozen=True, slots=True)
 class Access:

@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import report
+from qunfs.bench.commands import agent, report
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -38,3 +38,4 @@ _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
 for heading, commands in _SECTIONS.items():
     for command in commands:
         app.command(no_args_is_help=False, rich_help_panel=heading)(command)
+app.command(hidden=True)(agent.agent)

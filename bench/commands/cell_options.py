@@ -63,6 +63,8 @@ def _temporary(context: typer.Context, given: dict[str, Any], mounted: Cell) -> 
     if not all(0 <= delay_ms <= DELAY_MS_MAX for delay_ms in delays_ms):
         raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
     settings = product(_listed(given.get("durability") or "sync"), _listed(given.get("contents") or "local"), delays_ms)
+    if given.get("hosts"):
+        mounted = structs.replace(mounted, hosts=destinations_in(Path(given["hosts"])))
     cells = [
         structs.replace(mounted, durability=str(durability), contents=str(contents), delay_ms=delay_ms)
         for durability, contents, delay_ms in settings
@@ -73,6 +75,22 @@ def _temporary(context: typer.Context, given: dict[str, Any], mounted: Cell) -> 
         for cell, (b, t), fault in product(cells, levels, states)
         if fault is Fault.HEALTHY or fault.victims(b, t)
     ]
+
+
+def destinations_in(file: Path) -> tuple[str, ...]:
+    """Return the ssh destinations in the file of --hosts.  Raises typer.BadParameter."""
+    try:
+        lines = [line.partition("#")[0].strip() for line in file.read_text("utf-8-sig").splitlines()]
+    except (OSError, UnicodeError) as error:
+        raise typer.BadParameter(f"--hosts {file}: {getattr(error, 'strerror', 'save it as UTF-8')}") from error
+    for number, line in enumerate(lines, 1):
+        if line.startswith("-") or " " in line or not line.isprintable():
+            raise typer.BadParameter(
+                f"--hosts {file}, line {number}: give one destination, such as user@host; options go in ~/.ssh/config"
+            )
+    if not any(lines):
+        raise typer.BadParameter(f"--hosts {file}: list ssh destinations in it, one on each line")
+    return tuple(dict.fromkeys(filter(None, lines)))
 
 
 def _listed(value: Any) -> Sequence[Any]:
