@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import agent, report
+from qunfs.bench.commands import agent, report, work
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -31,7 +31,10 @@ def top() -> None:
 
 
 _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
-    "Measure your job": (report.report,),
+    "Measure your job": (
+        work.work,
+        report.report,
+    ),
     "Repeat the Q/U paper's experiments": (),
     "Measure parts of qunfs": (),
 }
