@@ -35,7 +35,7 @@ class ReplicaMonitor:
         self.n = system.cluster.n
         self.q = system.cluster.quorums.q
         """Number of replicas that each operation is sent to.  Throughput projections divide by this."""
-        self._core = core
+        self.core = core
         self.token = token
         self.answer_seconds_max = ANSWER_SECONDS_MAX
         """Timeout for a replica's reply.  Benchmarks lower it when they expect some replicas not to reply."""
@@ -50,10 +50,10 @@ class ReplicaMonitor:
         """Return each replica's status counters, or None for a replica that does not reply in time."""
         # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
         if not self.system.is_temporary:
-            return trio.from_thread.run(status_queries.ask_all, self._core, trio_token=self.token)
+            return trio.from_thread.run(status_queries.ask_all, self.core, trio_token=self.token)
         alive = set(range(self.n)) - self.dead
         seconds = self.answer_seconds_max
-        return trio.from_thread.run(status_queries.answers_of, self._core, alive, seconds, trio_token=self.token)
+        return trio.from_thread.run(status_queries.answers_of, self.core, alive, seconds, trio_token=self.token)
 
     def round_trip_ms(self) -> float | None:
         """Return the time of the fastest of a few status requests, or None if none is answered."""
@@ -61,7 +61,7 @@ class ReplicaMonitor:
         each_ms = []
         for server in (alive * _PINGS)[:_PINGS]:
             began = time.monotonic()
-            if trio.from_thread.run(self._core.server_status, server, self.answer_seconds_max, trio_token=self.token):
+            if trio.from_thread.run(self.core.server_status, server, self.answer_seconds_max, trio_token=self.token):
                 each_ms.append(round((time.monotonic() - began) * 1000, 3))
         return min(each_ms, default=None)
 
@@ -70,14 +70,14 @@ class ReplicaMonitor:
 
         async def ask() -> Answer:
             with trio.move_on_after(self.answer_seconds_max):
-                return (await self._core.query(call))[0]
+                return (await self.core.query(call))[0]
             raise LocalError(f"the replicas have not answered a query after {self.answer_seconds_max:.0f} s")
 
         return trio.from_thread.run(ask, trio_token=self.token)
 
     def run(self, work: Callable[[QuClient], Awaitable[None]]) -> None:
         """Run ``work`` with the client in the background thread, and wait for it.  The wait can be interrupted."""
-        trio.from_thread.run(work, self._core, trio_token=self.token)
+        trio.from_thread.run(work, self.core, trio_token=self.token)
 
 
 @contextlib.contextmanager

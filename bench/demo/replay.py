@@ -13,13 +13,13 @@ import trio
 
 from qunfs.admin.health.replicas import Suspect, as_suspect
 from qunfs.base.exception_groups import main_error
-from qunfs.bench.harness.metered_service import MeteredService, Task, open_bench, require_ok
 from qunfs.bench.jobs import postmark_trace
 from qunfs.bench.jobs.direct_postmark import PostmarkReplayer
 from qunfs.bench.jobs.postmark_program import STEP_SECONDS, Phase, Progress, Result
 from qunfs.bench.jobs.postmark_trace import ActionKind
 from qunfs.bench.system import System
-from qunfs.objects.ids import ROOT
+from qunfs.client.driver.client import QuClient, open_client
+from qunfs.objects import REGISTRY
 
 
 class PostmarkReplay:
@@ -29,7 +29,7 @@ class PostmarkReplay:
     """
 
     def __init__(self, system: System, files: int, transactions: int) -> None:
-        self._task = Task(str(system.cluster.directory), system.clients[0], "postmark")
+        self._system = system
         self._files = files
         self._transactions = transactions
         self._orders = SimpleQueue[bool]()
@@ -70,25 +70,26 @@ class PostmarkReplay:
 
     async def _serve(self) -> None:
         """Run the rounds with one client, which thus remembers the liars."""
-        async with open_bench(self._task) as bench, trio.open_nursery() as nursery:
-            nursery.start_soon(self._publish, bench)
+        system = self._system
+        async with open_client(system.cluster, system.clients[0], REGISTRY) as core, trio.open_nursery() as nursery:
+            nursery.start_soon(self._publish, core)
             while await trio.to_thread.run_sync(self._orders.get, abandon_on_cancel=True):
-                result = await self._replay(bench)
-                self.suspects = list(map(as_suspect, bench.core.findings()))
+                result = await self._replay(core)
+                self.suspects = list(map(as_suspect, core.findings()))
                 self._results.put(result)
             nursery.cancel_scope.cancel()
 
-    async def _publish(self, bench: MeteredService) -> None:
+    async def _publish(self, core: QuClient) -> None:
         """Copy the client's counters periodically for the main thread.  Raise InterruptedError when asked to stop."""
         while not self._stopping:
-            self._statistics = dict(bench.core.statistics())
-            self._waiting = bench.core.waiting()
+            self._statistics = dict(core.statistics())
+            self._waiting = core.waiting()
             await trio.sleep(STEP_SECONDS)
         raise InterruptedError
 
-    async def _replay(self, bench: MeteredService) -> Result:
+    async def _replay(self, core: QuClient) -> Result:
         """Perform and time each phase, and check the sizes that are read and that no file is left."""
-        replayer = PostmarkReplayer(bench, ROOT)
+        replayer = PostmarkReplayer(core, self._system.cluster.n)
         errors = []
         seconds = dict.fromkeys((Phase.CREATION, Phase.TRANSACTIONS, Phase.DELETION), 0.0)
         for phase, group in groupby(postmark_trace.actions(self._files, self._transactions), attrgetter("phase")):
@@ -98,11 +99,7 @@ class PostmarkReplay:
                 if action.kind is ActionKind.READ and size != action.size:
                     errors.append(f"file {action.name} has {size} bytes instead of {action.size}")
             seconds[phase] = time.monotonic() - began
-        listing = await bench.service.page(bench.credentials, ROOT, 0, 4096)
-        require_ok(listing.status, "READDIR")
-        errors += [
-            f"file {entry.name.decode()} is left" for entry in listing.entries if entry.name not in (b".", b"..")
-        ]
+        errors += [f"file {name} is left" for name in await replayer.names()]
         creation_s, transactions_s, deletion_s = seconds.values()
         return Result(
             self._files, self._transactions, replayer.counts(), creation_s, transactions_s, deletion_s, tuple(errors)

@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from typing import Final
 
 JOBS: Final[Mapping[str, str]] = {
+    "postmark": "qunfs.bench.jobs.postmark:PostMark",
+    "postmark-direct": "qunfs.bench.jobs.direct_postmark:DirectPostMark",
     "resize": "qunfs.bench.jobs.resize:Resize",
     "scale": "qunfs.bench.jobs.scale:Scale",
     "snapshot": "qunfs.bench.jobs.snapshot:Snapshot",

@@ -1,7 +1,4 @@
-"""Measure the latency of each PostMark transaction, which PostMark itself does not report.
-
-Every transaction ends by creating or deleting a file, and inotify reports that without a request to the file system.
-"""
+"""Watch directories with inotify, which sees what a job does without a request to the file system."""
 
 import contextlib
 import os
@@ -10,13 +7,10 @@ import struct
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
 from qunfs.base import libc
-from qunfs.bench.jobs.postmark_program import Phase
-from qunfs.bench.jobs.postmark_trace import ActionKind, actions
 from qunfs.protocol.model.errors import LocalError
 
 _CREATED_OR_DELETED: Final = 0x100 | 0x200
@@ -69,14 +63,3 @@ def _record_events(events: int, stop: int, times: list[int]) -> None:
             at += _EVENT.size + name_bytes
             if mask & _CREATED_OR_DELETED:
                 times.append(now)
-
-
-def latencies_ns(times: Sequence[int], files: int, transactions: int) -> list[int]:
-    """Return the transactions' latencies, or an empty list if ``times`` has not one entry per creation or deletion."""
-    phases = [
-        action.phase for action in actions(files, transactions) if action.kind in (ActionKind.CREATE, ActionKind.DELETE)
-    ]
-    if len(phases) != len(times):
-        return []
-    steps = zip(pairwise(times), phases[1:], strict=True)
-    return [late - early for (early, late), phase in steps if phase is Phase.TRANSACTIONS]

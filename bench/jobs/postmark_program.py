@@ -188,6 +188,14 @@ def find_program() -> str:
     return program
 
 
+def require_size(files: int, transactions: int) -> None:
+    """Raise LocalError if PostMark cannot run with these numbers."""
+    if transactions < TRANSACTIONS_MIN or files < 1:
+        raise LocalError(f"PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
+    if max(files, transactions) > COUNT_MAX:
+        raise LocalError(f"PostMark counts only up to {COUNT_MAX}; give fewer files or transactions")
+
+
 def run(
     directory: Path,
     scratch: Path,
@@ -204,10 +212,7 @@ def run(
 
     PostMark is killed if the caller is interrupted.  Raises LocalError if PostMark is not installed or stops early.
     """
-    if transactions < TRANSACTIONS_MIN or files < 1:
-        raise LocalError(f"PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
-    if max(files, transactions) > COUNT_MAX:
-        raise LocalError(f"PostMark counts only up to {COUNT_MAX}; give fewer files or transactions")
+    require_size(files, transactions)
     program = find_program()
     configuration = scratch.absolute() / "postmark.conf"
     lines = (f"set number {files}", f"set transactions {transactions}", *settings, "run", "quit")

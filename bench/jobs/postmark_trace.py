@@ -182,4 +182,9 @@ def counts(files: int, transactions: int) -> Counts:
             f"PostMark runs out of files after {most:,} transactions if it begins with {files:,}; "
             "give fewer transactions or more files"
         )
+    return as_counts(done)
+
+
+def as_counts(done: Counter[ActionKind]) -> Counts:
+    """Return the numbers of actions as PostMark reports them."""
     return Counts(done[ActionKind.CREATE], done[ActionKind.READ], done[ActionKind.APPEND], done[ActionKind.DELETE])

@@ -13,7 +13,6 @@ import pytest
 
 from qunfs import native
 from qunfs.bench import system
-from qunfs.bench.commands.output import sink
 from qunfs.bench.demo import command as demo
 from qunfs.bench.demo import view as demo_view
 from qunfs.bench.demo.replay import PostmarkReplay
@@ -21,7 +20,6 @@ from qunfs.bench.jobs import postmark_program
 from qunfs.bench.jobs.direct_postmark import PostmarkReplayer
 from qunfs.bench.jobs.postmark_trace import Action
 from qunfs.bench.measure import origin
-from qunfs.bench.report import conclusions
 from qunfs.host import fuse_checks
 from qunfs.protocol.model.errors import LocalError
 from tests.support.killing import kill_replica
@@ -147,16 +145,14 @@ def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
 
 
 @pytest.mark.parametrize("compiled", [False, True])
-def test_uncompiled_benchmarks_and_reports_say_so(
+def test_uncompiled_code_is_pointed_out(
     compiled: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(native, "active", lambda: compiled)
-    with sink("-"):
-        pass
+    origin.warn_if_uncompiled()
     out, err = capsys.readouterr()
     assert out == ""
     assert ("ran uncompiled" in err) != compiled
-    assert bool(conclusions.uncompiled([{"workload": "counter", "versions": {"compiled": compiled}}])) != compiled
 
 
 def test_the_advice_to_compile_fits_the_installation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from qunfs.bench.jobs.postmark_file import read, require_plain_numbers
-from qunfs.bench.levels.user_command import UserCommand
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
 from tests.support.programs import needs
@@ -52,7 +51,7 @@ def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
     with pytest.raises(LocalError, match="line 3:"):
         read(path)
     with pytest.raises(LocalError, match="line 3:"):
-        UserCommand(f"cd . && postmark '{path}'>out", "", tmp_path, 1, None, is_warm=False)
+        require_plain_numbers(path)
 
 
 @pytest.mark.parametrize("line", ["  set number 500", "set size 100\t20000", "set buffering false\r", "set  seed 4"])

@@ -7,9 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.prediction.clocks import PAUSED_S, Machines, on_cores
-from qunfs.bench.system import temporary_replicas
+from qunfs.bench.system import mount, temporary_replicas, unmount
 from tests.support.programs import needs_fuse
 
 pytestmark = [
@@ -17,6 +16,13 @@ pytestmark = [
     needs_fuse,
     pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores"),
 ]
+
+
+@contextlib.contextmanager
+def mounted_with(system, options):
+    mount(system, options)
+    yield
+    unmount(system)
 
 
 @contextlib.contextmanager
