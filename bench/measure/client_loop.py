@@ -186,7 +186,7 @@ def main() -> int:
         trio.run(_serve)
     except Exception as error:
         if not isinstance(cause := main_error(error), QunfsError | OSError):
-            raise
+            raise cause from None  # The parent quotes the log's last line, which for a group says nothing.
         _send("error", str(cause))
         return 1
     return 0
