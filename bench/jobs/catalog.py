@@ -4,11 +4,16 @@ from collections.abc import Mapping
 from typing import Final
 
 JOBS: Final[Mapping[str, str]] = {
+    "contention": "qunfs.bench.jobs.contention:Contention",
+    "counter": "qunfs.bench.jobs.counter:Counter",
+    "counter-variant": "qunfs.bench.jobs.counter_variants:CounterVariant",
     "postmark": "qunfs.bench.jobs.postmark:PostMark",
     "postmark-direct": "qunfs.bench.jobs.direct_postmark:DirectPostMark",
+    "registers": "qunfs.bench.jobs.registers:Registers",
     "resize": "qunfs.bench.jobs.resize:Resize",
     "scale": "qunfs.bench.jobs.scale:Scale",
     "snapshot": "qunfs.bench.jobs.snapshot:Snapshot",
     "soak": "qunfs.bench.jobs.soak:Soak",
+    "sync": "qunfs.bench.jobs.sync:Sync",
 }
 """Map from a name to "module:Class".  A module is imported only when its job is used."""
