@@ -12,6 +12,10 @@ from qunfs.bench.rows import Case, Cell, Kind
 type Run = Callable[[Meter], object]
 
 
+class RunLeftOut(Exception):
+    """Raised by a run whose failure is only reported.  The job does not run on that cell again."""
+
+
 class Job:
     """A workload.  Subclasses are dataclasses, whose fields ``compare --job NAME:FIELD=VALUE,...`` can set."""
 

@@ -5,6 +5,7 @@ a series of rounds, with clusters that run side by side.  Most jobs need one pas
 within a time slice, so a sliced job has a pass for each fault, each with the healthy first cell.
 """
 
+import math
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,9 +19,9 @@ from msgspec import structs
 from qunfs.bench.cells.pool import Pool, site_of
 from qunfs.bench.cells.target import Access, FaultHadNoEffect, Strike, Target
 from qunfs.bench.measure import usage
-from qunfs.bench.measure.job import Job, Run
+from qunfs.bench.measure.job import Job, Run, RunLeftOut
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.rows import FOREIGN_MAX, Cell, Fault, Origin, Row, significant
+from qunfs.bench.rows import FOREIGN_MAX, Cell, Fault, Kind, Origin, Row, significant
 from qunfs.protocol.model.errors import LocalError
 
 SLICES_MIN: Final = 5
@@ -28,6 +29,11 @@ SLICES_MIN: Final = 5
 _WARM_UP_ROUNDS: Final = 2
 _FAULT_TRIES: Final = 3
 """Attempts at a run with a fault.  On a busy machine, a short run may end before the fault strikes."""
+_STOP_SHARE: Final = 0.3
+"""The time to stop clusters, relative to starting them."""
+
+type Group = tuple[Sequence[Job], Sequence[Cell]]
+"""Jobs, and the cells that run side by side for them."""
 
 
 class View(Protocol):
@@ -52,6 +58,30 @@ class Plan:
     """Most attempts at a run that other programs disturb."""
     slices_s: float = 0.0
     """Seconds of time slices for each cell."""
+    seconds_max: float = math.inf
+    """The time of the whole command, to which the time slices are cut down."""
+    report_s: float = 0.0
+    """Roughly the time that the outputs take afterwards."""
+
+
+@dataclass(slots=True)
+class _Pace:
+    """Steps of one kind: how many there are, how many are done, and how long those took."""
+
+    planned: int = 0
+    done: int = 0
+    seconds: float = 0.0
+
+    @property
+    def left_s(self) -> float:
+        return (self.planned - self.done) * self.seconds / max(1, self.done)
+
+    @contextmanager
+    def taking(self, steps: int) -> Iterator[None]:
+        began = time.monotonic()
+        yield
+        self.done += steps
+        self.seconds += time.monotonic() - began
 
 
 @dataclass(slots=True)
@@ -65,6 +95,12 @@ class _Pass:
     @property
     def cells(self) -> list[Cell]:
         return [*dict.fromkeys(cell for _, cell in self.turns)]
+
+    @property
+    def servers(self) -> int:
+        """Roughly the number of servers that start before the first round."""
+        sites = {(site_of(cell), job.needs) for job, cell in self.turns if not job.needs.is_used_up}
+        return sum(1 + 2 * (cell.b or 0) + 3 * (cell.t or 0) for cell, _ in sites)
 
 
 @dataclass(slots=True)
@@ -82,18 +118,20 @@ class Scheduler:
     _rounds: Iterator[int] = field(default_factory=lambda: count(1))
     _order: random.Random = field(default_factory=lambda: random.Random(0))  # noqa: S311
     _began: float = field(default_factory=time.monotonic)
-    _runs: int = 0
-    _runs_s: float = 0.0
-    _runs_left: int = 0
+    _runs: _Pace = field(default_factory=_Pace)
+    _starts: _Pace = field(default_factory=_Pace)
+    """The starts of servers."""
+    _left_out: list[tuple[Job, Cell]] = field(default_factory=list)
     _slices_left_s: float = 0.0
 
-    def measure(self, groups: Sequence[tuple[Sequence[Job], Sequence[Cell]]]) -> None:
+    def measure(self, groups: Sequence[Group]) -> None:
         """Run each group's jobs on its cells, which run side by side.  Raises LocalError, which names the run."""
         for job in (job for jobs, _ in groups for job in jobs):
             job.check()
         planned = [[*_passes(jobs, cells)] for jobs, cells in groups]
         for one in (one for passes in planned for one in passes):
-            self._runs_left += 0 if one.is_sliced else len(one.turns) * self.plan.rounds
+            self._runs.planned += 0 if one.is_sliced else len(one.turns) * self.plan.rounds
+            self._starts.planned += 0 if one.is_sliced else one.servers
             self._slices_left_s += self.plan.slices_s * len(one.cells) if one.is_sliced else 0
         for passes in planned:
             with Pool(self.access, self.view.step, self.view.done) as pool:
@@ -102,20 +140,22 @@ class Scheduler:
 
     def _longer_runs(self, one: _Pass, pool: Pool) -> None:
         with ExitStack() as stack:
-            started = [None if job.needs.is_used_up else self._start(job, cell, pool, stack) for job, cell in one.turns]
+            with self._starts.taking(one.servers):
+                started = [
+                    None if job.needs.is_used_up else self._start(job, cell, pool, stack) for job, cell in one.turns
+                ]
+            # Plain directories come first at the start, which caches the job's programs and input.
+            order = sorted(range(len(started)), key=lambda at: one.turns[at][1].kind is not Kind.DIRECTORY)
             for number in range(1, self.plan.rounds + 1):
-                began = time.monotonic()
                 round_ = next(self._rounds)
-                # Plain directories come first at the start, which caches the job's programs and input.
-                order = sorted(range(len(started)), key=lambda at: one.turns[at][1].b is not None)
                 for at in order if number % 2 else reversed(order):
                     job, cell = one.turns[at]
                     what = f"round {number} of {self.plan.rounds}, {job.case.title}, {cell.name}"
                     self.view.step(what)
-                    with _blamed_on(what):
+                    with _blamed_on(what), self._runs.taking(1):
                         self.rows += self._least_disturbed(job, cell, started[at], pool, round_, what)
                 self.on_round()
-                self._announce(len(order), time.monotonic() - began)
+                self._announce()
 
     def _start(self, job: Job, cell: Cell, pool: Pool, stack: ExitStack) -> tuple[Target, Run]:
         with _blamed_on(cell.name):
@@ -126,6 +166,8 @@ class Scheduler:
         self, job: Job, cell: Cell, started: tuple[Target, Run] | None, pool: Pool, round_: int, what: str
     ) -> list[Row]:
         """Run a job until its fault has struck and other programs have kept quiet, or the attempts are used up."""
+        if (job, cell) in self._left_out:
+            return []
         attempts: list[list[Row]] = []
         misses = 0
         while len(attempts) < self.plan.attempts and misses < _FAULT_TRIES:
@@ -136,6 +178,10 @@ class Scheduler:
             except FaultHadNoEffect:
                 misses += 1
                 continue
+            except RunLeftOut as error:
+                self._left_out.append((job, cell))
+                self.view.done(f"left out: {what}: {error}")
+                return []
             if _foreign(attempts[-1]) <= FOREIGN_MAX:
                 break
             self.view.progress(f"other programs used {_foreign(attempts[-1]):.0%} of the processor time")
@@ -162,7 +208,8 @@ class Scheduler:
         ]
 
     def _slices(self, one: _Pass, pool: Pool) -> None:
-        seconds = self.plan.slices_s * len(one.cells)
+        planned_s = self.plan.slices_s * len(one.cells)
+        seconds = planned_s and planned_s * self._slices_s() / self._slices_left_s
         what = f"time slices, {one.cells[-1].fault}"
         slices: list[tuple[Target, Meter, int]] = []
         with _blamed_on(what), ExitStack() as stack:
@@ -184,23 +231,29 @@ class Scheduler:
                     run(meter)
                     slices += [(target, meter, round_)] * (number >= 0)
             foreign = significant(sum(usage.Machine(pool.pids()).lost_since(before)))
-        found = {target: target.found(set()) for _, target, _ in started}
+            found = {target: target.found(_silent(target)) for _, target, _ in started}
         for target, meter, round_ in slices:
             for case, _, figures in meter.results():
                 cell, facts = found[target]
                 noted = structs.replace(figures, foreign_cpu=foreign, disturbed=foreign > FOREIGN_MAX)
                 row = Row(origin=self.origin, case=case, cell=cell, facts=facts, round=round_, figures=noted)
                 self.rows.append(replace(row, is_slice=True))
-        self._slices_left_s -= seconds
+        self._slices_left_s -= planned_s
         self.on_round()
 
-    def _announce(self, runs: int, seconds: float) -> None:
-        """Say how long the rest will take, by the pace so far."""
-        self._runs += runs
-        self._runs_s += seconds
-        self._runs_left -= runs
-        left_s = self._runs_left * self._runs_s / self._runs + self._slices_left_s
-        if left_s >= 1:
+    def _rest_s(self) -> float:
+        """Return how long all but the time slices will still take, by the pace so far."""
+        return self._runs.left_s + self._starts.left_s * (1 + _STOP_SHARE) + self.plan.report_s
+
+    def _slices_s(self) -> float:
+        """Return the time that the remaining time slices get."""
+        spare_s = self._began + self.plan.seconds_max - time.monotonic() - self._rest_s()
+        return max(0.0, min(self._slices_left_s, spare_s))
+
+    def _announce(self) -> None:
+        if self._runs.done < self._runs.planned or self._slices_left_s:
+            stop_s = _STOP_SHARE * self._starts.seconds
+            left_s = self._rest_s() + self._slices_s() + stop_s
             total_s = time.monotonic() - self._began + left_s
             self.view.done(f"this takes about {_duration(total_s)} in all, with {_duration(left_s)} left")
 
@@ -218,6 +271,10 @@ def _passes(jobs: Sequence[Job], cells: Sequence[Cell]) -> Iterator[_Pass]:
             struck.insert(0, structs.replace(suited[0], copy=int(is_busy)))
         if len(struck) > 1:
             yield _Pass([(job, cell) for job in sliced for cell in struck if job.suits(cell)])
+
+
+def _silent(target: Target) -> set[int]:
+    return {server for server, status in enumerate(target.statuses()) if not status}
 
 
 def _foreign(rows: Sequence[Row]) -> float:

@@ -28,6 +28,7 @@ HEALTHY: Final = "share_of_healthy"
 _GROUPS: Final = 5
 _STRAY_CALLS: Final = 20
 """Reads and writes by which even a tiny job varies, as when a pipe delivers its bytes in other pieces."""
+_STRAY_CPU_US: Final = 50_000
 _SLOWDOWN_MIN: Final = 1.5
 """A command whose healthy runs differ by this factor does not run for a set time."""
 
@@ -353,15 +354,26 @@ def _why_seconds_tell_nothing(lines: Sequence[Line]) -> str:
     rows = [row for line in (*lines, *plain) for row in line.runs]
     calls = [row.figures.system_calls for row in rows if row.figures.system_calls is not None]
     if calls and len(calls) == len(rows):
-        if max(calls) <= (1 + SPREAD_MAX) * min(calls) + _STRAY_CALLS:
+        if max(calls) > (1 + SPREAD_MAX) * min(calls) + _STRAY_CALLS:
+            work = f"its runs made from {min(calls):,.0f} to {max(calls):,.0f} reads and writes"
+        elif any(_has_waited_instead(line, line.plain) for line in lines if line.plain):
+            work = "in the same time, it used far less processor time than in a plain directory"
+        else:
             return ""
-        work = f"its runs made from {min(calls):,.0f} to {max(calls):,.0f} reads and writes"
         return f"the command may run for a fixed time: {work}. Compare a figure that it prints, with --metric"
     # Without the count, unlike times rule out a set time, but like times show nothing.  A stall can prolong any run.
     seconds = [line.figures.seconds or 0 for line in (*lines, *plain) if line.cell.fault is Fault.HEALTHY]
     if max(seconds, default=0) >= _SLOWDOWN_MIN * min(seconds, default=0):
         return ""
     return "these results do not show whether the command runs for a fixed time. Measure again, or use --metric"
+
+
+def _has_waited_instead(line: Line, plain: Line) -> bool:
+    """Return whether a command did less on a mount in the same time.  This shows work such as stat and mkdir too."""
+    ours, theirs = line.figures, plain.figures
+    own_us = (ours.client_cpu_us_per_op or 0) - (ours.mount_cpu_us_per_op or 0)
+    is_as_long = (ours.seconds or 0) < _SLOWDOWN_MIN * (theirs.seconds or 0)
+    return is_as_long and (theirs.client_cpu_us_per_op or 0) > 2 * own_us + _STRAY_CPU_US
 
 
 def _why_no_share(line: Line, first: Line | None) -> str:
