@@ -31,14 +31,14 @@ from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
 from qunfs.base.trees import remove_tree
 from qunfs.bench.cells.target import Target
+from qunfs.bench.jobs.inotify import watching
 from qunfs.bench.jobs.metric import MetricReader
+from qunfs.bench.jobs.postmark_file import require_plain_numbers
 from qunfs.bench.jobs.shell_processes import CommandFailed, advice, execute, kill_marked, words_of
 from qunfs.bench.measure.job import Job, RunLeftOut
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.rows import COMMAND, FUSE, Case, Cell, Fault, Kind
 from qunfs.bench.system import detach_below, scratch_name
-from qunfs.bench.workloads.postmark.transaction_latency import watching
-from qunfs.bench.workloads.postmark.user_file import require_plain_numbers
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.host.mounts import mounted_below
 from qunfs.protocol.model.errors import LocalError
