@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import agent, report, work
+from qunfs.bench.commands import agent, compare, report, work
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -32,6 +32,7 @@ def top() -> None:
 
 _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
     "Measure your job": (
+        compare.compare,
         work.work,
         report.report,
     ),

@@ -76,20 +76,6 @@ def given_of(context: typer.Context, names: Sequence[str]) -> list[str]:
     return [flags[name] for name, source in sources.items() if source is not None and source.name != "DEFAULT"]
 
 
-def refuse_beside_cluster(context: typer.Context, names: Sequence[str] = ()) -> None:
-    """Raise typer.BadParameter for options that conflict with --cluster, or for --client without --cluster.
-
-    The options that configure a temporary cluster conflict with it, and so do the parameters in ``names``.
-    """
-    if given_of(context, ["cluster"]):
-        for flag in given_of(
-            context, ["faults", "durability", "contents", "delay", "faulty", "pairs", "under", *names]
-        ):
-            raise typer.BadParameter(f"--cluster measures that cluster as it is: leave out {flag}")
-    elif given_of(context, ["client"]):
-        raise typer.BadParameter("--client names a client of --cluster: give that too")
-
-
 ONE_AND_MANY: Final = Numbers([1, 16])
 ONE_FAULT: Final = Numbers([1])
 ONE_TO_PEAK: Final = Numbers([1, 4, 16])

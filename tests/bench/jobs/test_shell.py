@@ -13,7 +13,7 @@ from qunfs.protocol.model.errors import LocalError
 from tests.bench.fakes import PLAIN, FakeTarget, measured, run_once
 from tests.support.programs import needs_fuse
 
-pytestmark = [pytest.mark.medium, needs_fuse]
+pytestmark = [pytest.mark.quick, needs_fuse]
 
 LEVEL = Cell(b=0, t=0)
 
