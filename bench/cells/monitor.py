@@ -42,12 +42,18 @@ class ReplicaMonitor:
         self.dead: set[int] = set()
         """Indexes of the replicas that were killed on purpose.  They get no status requests."""
 
+    def forget(self) -> None:
+        """Watch no replicas from now on.  A resize replaces them all, so two samples could not be compared."""
+        self.n = 0
+
     def pids(self) -> list[int]:
         """Return each replica's PID, or 0 for a replica that is not running on this machine."""
         return [processes.replica_pid(self.system.cluster, server) or 0 for server in range(self.n)]
 
     def ask(self) -> list[dict[str, Any] | None]:
         """Return each replica's status counters, or None for a replica that does not reply in time."""
+        if not self.n:
+            return []
         # A user's cluster may have a server down, so avoid waiting out the full timeout at every sample.
         if not self.system.is_temporary:
             return trio.from_thread.run(status_queries.ask_all, self.core, trio_token=self.token)

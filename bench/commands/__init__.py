@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import agent, compare, report, work
+from qunfs.bench.commands import agent, compare, report, room, work
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -37,7 +37,7 @@ _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
         report.report,
     ),
     "Repeat the Q/U paper's experiments": (),
-    "Measure parts of qunfs": (),
+    "Measure parts of qunfs": (room.room,),
 }
 for heading, commands in _SECTIONS.items():
     for command in commands:

@@ -94,6 +94,7 @@ class ProbedTree:
         self._meter.progress(f"{self._files:,} files: qunfs {words}")
         log = self._system.scratch / "command.log"
         ended = threading.Event()
+        self._meter.own_pids.update(processes_of(self._system.directory))
         with checked_run(self.top), self._meter.timed(part) as timed, ExitStack() as stack:
             ran = Ran(time.monotonic(), timed)
             # The probe is not joined after a failure: a half-finished resize blocks it until the mount ends.

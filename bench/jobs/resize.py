@@ -43,9 +43,8 @@ class Resize(WholeClusterJob):
         with probed_tree(target, meter, self.files) as tree:
             tree.speed(self.alone_s)
             alone_per_s = tree.speed(self.alone_s)
-            target.servers.dead.update(range(target.servers.n))  # The old servers will not give their status again.
+            target.servers.forget()
             ran = tree.command("resize", f"resize -b {self.to}", pause_s=0)
-            meter.silent.clear()
             tree.transaction()
         sealed = next((at for line, at in ran.lines.items() if line.startswith(_SEALING)), None)
         if sealed is None:
