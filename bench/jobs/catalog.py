@@ -4,9 +4,14 @@ from collections.abc import Mapping
 from typing import Final
 
 JOBS: Final[Mapping[str, str]] = {
+    "attack": "qunfs.bench.jobs.attack:Attack",
     "contention": "qunfs.bench.jobs.contention:Contention",
     "counter": "qunfs.bench.jobs.counter:Counter",
     "counter-variant": "qunfs.bench.jobs.counter_variants:CounterVariant",
+    "creates": "qunfs.bench.jobs.creates:Creates",
+    "mounts": "qunfs.bench.jobs.creates:Mounts",
+    "nfs": "qunfs.bench.jobs.nfs:Nfs",
+    "nfs-server": "qunfs.bench.jobs.nfs_server:NfsServer",
     "postmark": "qunfs.bench.jobs.postmark:PostMark",
     "postmark-direct": "qunfs.bench.jobs.direct_postmark:DirectPostMark",
     "registers": "qunfs.bench.jobs.registers:Registers",

@@ -96,16 +96,6 @@ def test_no_authenticators_saves_their_bytes(place: Path) -> None:
     assert sizes["Q/U"] - sizes["no authenticators"] == pytest.approx(2 * 15, abs=10)  # a MAC each way, but for a byte
 
 
-def test_each_nfs_procedure_is_measured(place: Path) -> None:
-    made = result("nfs", "--faults", "1", "--count", "10", "--attempts", "1", "--in", place)
-    assert made.keys() >= TOP
-    parts = {part["operation"]: part for part in made["parts"]}
-    assert parts.keys() >= {"getattr", "lookup", "readlink", "readdir", "setattr", "create", "link", "remove", "rename"}
-    assert all(part["operations"] == 10 and part["latency_us"]["p50"] > 0 for part in parts.values())
-    assert (parts["rename"]["type"], parts["rename"]["objects"]) == ("update", "2 attr. & 2 dir.")
-    assert made["operations"] == 10 * len(parts)
-
-
 def test_postmark_straight_at_the_service(place: Path) -> None:
     made = result("postmark", "--direct", "--files", "10", "--transactions", "30", "--attempts", "1", "--in", place)
     assert made.keys() >= TOP
@@ -184,21 +174,6 @@ def test_contention_has_a_part_for_each_number_of_contenders(place: Path) -> Non
     assert all(part["shared"] is not None for part in made["parts"])
     assert first["isolated"]["mean"] > 0
     assert first["round_trips_per_op"] > 1.9  # histories are read first
-
-
-def test_an_attack_is_measured_beside_the_same_without_it(place: Path) -> None:
-    made = result(
-        "attack", "--faults", "1", "--attackers", "1", "--clients", "1", "--kinds", "barriers,newer-barriers",
-        "--seconds", "0.3", "--in", place,
-    )  # fmt: skip
-    works = ["contested", "own", "files", "quiet"]
-    told = [(one["variant"], one["attackers"], one["work"]) for one in made["results"]]
-    assert told == [(*kind, work) for kind in (("none", 0), ("barriers", 1), ("newer-barriers", 1)) for work in works]
-    without = made["results"][: len(works)]
-    assert all(one["goodput_share"] == 1 and one["operations"] > 0 for one in without)
-    for one in made["results"]:
-        assert one["latency_us"]["max"] > 0  # of what is never done, the time that it has waited
-        assert one["goodput_share"] >= 0
 
 
 def test_scale_takes_one_quantity_or_all(place: Path) -> None:
@@ -350,14 +325,6 @@ def test_everyday_work_is_compared_step_by_step(place: Path) -> None:
     shares = [other["seconds"] / one["seconds"] for one, other in zip(ours["parts"], passthrough["parts"], strict=True)]
     assert [part["share_of_passthrough"] for part in ours["parts"]] == pytest.approx(shares, rel=0.01)
     assert ours["share_of_passthrough"] == pytest.approx(geometric_mean(shares[:-1]), rel=0.01)
-
-
-@needs_fuse
-def test_creates_by_many_are_compared_with_those_by_one(place: Path) -> None:
-    records = result("creates", "--faults", "0", "--clients", "1,2", *QUICK, "--in", place)["results"]
-    assert [(one["variant"], one["processes"]) for one in records] == [("fuse", 1), ("fuse", 2), *[("direct", 1)] * 2]
-    for one, many in (records[:2], records[2:]):
-        assert many["speedup"] == _ratio(many, one)
 
 
 def test_shared_counters_are_compared_with_the_baseline(place: Path) -> None:

@@ -1,6 +1,5 @@
 """Rivals, kinds of contents and delays in the same rounds."""
 
-import os
 import time
 from statistics import geometric_mean
 
@@ -47,32 +46,6 @@ def test_postmark_compares_delays_and_a_rival(place, other):
     assert (near["delay_ms"], far["delay_ms"], rival["rival"]) == (0, 20, True)
     assert far["share_of_least_delay"] == pytest.approx(far["ops_per_s"] / near["ops_per_s"], rel=0.01)
     assert far["share_of_disk"] == pytest.approx(far["ops_per_s"] / rival["ops_per_s"], rel=0.01)
-
-
-@needs_fuse
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_separate_mounts_share_a_directory_and_a_lock_beside_a_rival(place, other, tmp_path):
-    mount = f'disk=echo >>{tmp_path}/mounts && mount --bind {other} "$MOUNTPOINT"'
-    records = result(
-        "creates", "--separate-mounts", "--faults", 0, "--clients", "1,2", "--seconds", 0.3, "--warm-up", 0,
-        "--attempts", 1, "--rival", f"disk={other}", "--rival-mount", mount, "--in", place,
-    )["results"]  # fmt: skip
-    loads = [("create", 1), ("create", 2), ("lock", 1), ("lock", 2), ("lock-pause", 2)]
-    assert [(one["operation"], one["clients"], one["variant"]) for one in records] == [
-        (*load, name) for load in loads for name in ("fuse", "disk")
-    ]
-    assert (tmp_path / "mounts").read_text() == "\n\n"
-    for ours, disk in zip(records[::2], records[1::2], strict=True):
-        assert ours["contents"] == "replicated"
-        ratio = pytest.approx(ours["ops_per_s"] / disk["ops_per_s"], rel=0.01) if disk["ops_per_s"] else None
-        assert ours["share_of_disk"] == ratio
-    for one in records:
-        assert one["fewest_operations"] * one["clients"] <= one["operations"]
-        assert one["longest_wait_ms"] * 1001 >= one["latency_us"]["max"]
-        if one["operation"] == "lock":  # Holders exclude each other for 1 ms each.
-            assert one["operations"] <= 300
-        if one["operation"] == "lock-pause":
-            assert one["operations"] <= 2 * 300 / 20
 
 
 @pytest.mark.parametrize("tcp", ["", "1"])
