@@ -45,13 +45,13 @@ class Site:
         self.mount_clients = mount_clients
         self._mounted: set[str] = set()
         cluster = self.system.cluster
-        hosts = {server.host for server in cluster.servers}
+        addresses = {server.host for server in cluster.servers}
         # The file system under the servers' data is unknown if they are on other machines.
         places = filter(Path.exists, map(cluster.data_directory, range(cluster.n)))
         self.facts = Facts(
             n=cluster.n,
             q=cluster.quorums.q,
-            shares_hosts=len(hosts) < cluster.n or any(map(cluster.is_here, range(cluster.n))),
+            shares_hosts=len(addresses) < cluster.n or any(map(cluster.is_here, range(cluster.n))),
             round_trip_ms=servers.round_trip_ms(),
             **next(map(storage_of, places), {}),
         )
