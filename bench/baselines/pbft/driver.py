@@ -34,6 +34,10 @@ class PbftDriver(QuClient):
         # PbftClient has all the methods that QuClient calls on Q/U's Client state machine.
         self._client = cast(Client, core)
 
+    def why_waiting(self, now: float, /) -> str:
+        """Name the silent replicas.  The other reasons of Q/U's client do not exist in PBFT."""
+        return f"too few replicas have replied; silent: {self._client.rpc.silent(now) or 'none'}"
+
     def _use_limits(self) -> None:
         """Do nothing.  Q/U's client adapts its size limits to the protocol version here, but PBFT has no versions."""
 
