@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import agent, compare, report, room, work
+from qunfs.bench.commands import agent, compare, contention, counter, report, room, work
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -36,7 +36,10 @@ _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
         work.work,
         report.report,
     ),
-    "Repeat the Q/U paper's experiments": (),
+    "Repeat the Q/U paper's experiments": (
+        counter.counter,
+        contention.contention,
+    ),
     "Measure parts of qunfs": (room.room,),
 }
 for heading, commands in _SECTIONS.items():
