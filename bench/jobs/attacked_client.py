@@ -15,7 +15,6 @@ from qunfs.bench.jobs.service_calls import Caller, open_caller, require_ok
 from qunfs.bench.measure.client_loop import Load, Operation
 from qunfs.bench.system import scratch_name
 from qunfs.nfs.types import sattr3
-from qunfs.objects.ids import ROOT
 from qunfs.protocol.replica.read_leases import QUIET_S
 
 _FILES: Final = 50
@@ -62,10 +61,10 @@ async def open_load(cluster: Path, client: str, contested: int, own: int, quiet:
 
 async def _transactions(caller: Caller) -> Operation:
     """Create PostMark's initial files, and return a function that runs the next transaction."""
+    replayer = PostmarkReplayer(caller.core, caller.n)
     # The service chooses ids at random.  This one makes clients ask the first servers, which are those that may lie.
-    while (directory := await caller.mkdir(ROOT, scratch_name())) % caller.n:
+    while await replayer.enter(scratch_name().encode()) % caller.n:
         pass
-    replayer = PostmarkReplayer(caller, directory)
     batches = postmark_trace.endless(_FILES)
 
     async def transaction() -> None:

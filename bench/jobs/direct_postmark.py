@@ -15,6 +15,7 @@ from qunfs.bench.jobs import postmark_trace
 from qunfs.bench.jobs.postmark import PostMark, case_of, record
 from qunfs.bench.jobs.postmark_program import Counts, Phase, Result, require_size
 from qunfs.bench.jobs.postmark_trace import Action, ActionKind
+from qunfs.bench.jobs.service_calls import require_ok
 from qunfs.bench.measure.job import Job
 from qunfs.bench.measure.meter import Meter, Timed
 from qunfs.bench.measure.usage import rss_mb
@@ -22,7 +23,7 @@ from qunfs.bench.rows import Case, Kind
 from qunfs.bench.system import scratch_name
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import createmode3, nfs_fh3, nfsstat3, sattr3
+from qunfs.nfs.types import createmode3, nfs_fh3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
@@ -106,20 +107,21 @@ class PostmarkReplayer:
         """Return the number of actions of each kind so far, as in PostMark's report."""
         return postmark_trace.as_counts(self._done)
 
-    async def enter(self, name: bytes) -> None:
-        """Go on in a new directory below the root."""
+    async def enter(self, name: bytes) -> nfs_fh3:
+        """Go on in a new directory below the root, and return it."""
         reply = await self._service.mkdir(self._credentials, ROOT, name, sattr3(mode=0o755))
-        _require_ok(reply.status, "MKDIR")
+        require_ok(reply.status, "MKDIR")
         self._directory = reply.obj
+        return reply.obj
 
     async def leave(self, name: bytes) -> None:
         """Remove that directory, which must be empty."""
-        _require_ok((await self._service.rmdir(self._credentials, ROOT, name)).status, "RMDIR")
+        require_ok((await self._service.rmdir(self._credentials, ROOT, name)).status, "RMDIR")
 
     async def names(self) -> list[str]:
         """Return the first of the names in the directory."""
         listing = await self._service.page(self._credentials, self._directory, 0, 4096)
-        _require_ok(listing.status, "READDIR")
+        require_ok(listing.status, "READDIR")
         return [entry.name.decode() for entry in listing.entries if entry.name not in (b".", b"..")]
 
     async def do(self, action: Action) -> int | None:
@@ -130,15 +132,15 @@ class PostmarkReplayer:
             reply = await self._service.create(
                 self._credentials, self._directory, name, createmode3.GUARDED, sattr3(mode=0o644)
             )
-            _require_ok(reply.status, "CREATE")
+            require_ok(reply.status, "CREATE")
             self._files[action.name] = reply.obj
             await self._wrote(action)
         elif action.kind is ActionKind.DELETE:
             file = self._files.pop(action.name)
-            _require_ok((await self._service.remove(self._credentials, self._directory, name, file)).status, "REMOVE")
+            require_ok((await self._service.remove(self._credentials, self._directory, name, file)).status, "REMOVE")
         else:
             opened = await self._service.getattr(self._credentials, self._files[action.name])
-            _require_ok(opened.status, "GETATTR")
+            require_ok(opened.status, "GETATTR")
             if action.kind is ActionKind.APPEND:
                 await self._wrote(action)
             return opened.obj_attributes.size if opened.obj_attributes else None
@@ -146,9 +148,4 @@ class PostmarkReplayer:
 
     async def _wrote(self, action: Action) -> None:
         wrote = sattr3(size=action.size, wrote=True, store=_STORE)
-        _require_ok((await self._service.setattr(self._credentials, self._files[action.name], wrote)).status, "SETATTR")
-
-
-def _require_ok(status: nfsstat3, what: str) -> None:
-    if status is not nfsstat3.NFS3_OK:
-        raise LocalError(f"{what} failed with {status.name}")
+        require_ok((await self._service.setattr(self._credentials, self._files[action.name], wrote)).status, "SETATTR")

@@ -13,16 +13,16 @@ import trio
 
 from qunfs.base.exception_groups import main_error
 from qunfs.bench.cells.monitor import ReplicaMonitor
+from qunfs.bench.jobs.service_calls import require_ok
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
 from qunfs.cluster import Cluster
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import createmode3, nfsstat3, sattr3
+from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
 LOOPS: Final = 16
@@ -37,12 +37,6 @@ async def holding_client(cluster: Cluster, name: str) -> AsyncIterator[QuClient]
     async with client.running():
         client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
         yield client
-
-
-def require_ok(status: nfsstat3, procedure: str) -> None:
-    """Raise LocalError unless an NFS procedure has succeeded."""
-    if status is not nfsstat3.NFS3_OK:
-        raise LocalError(f"{procedure} failed with {status.name}; see the logs of the replicas")
 
 
 class FileWorkload:
