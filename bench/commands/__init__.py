@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import agent, compare, contention, counter, report, room, work
+from qunfs.bench.commands import agent, attack, compare, contention, counter, creates, nfs, report, room, work
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -39,8 +39,13 @@ _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
     "Repeat the Q/U paper's experiments": (
         counter.counter,
         contention.contention,
+        nfs.nfs,
     ),
-    "Measure parts of qunfs": (room.room,),
+    "Measure parts of qunfs": (
+        room.room,
+        attack.attack,
+        creates.creates,
+    ),
 }
 for heading, commands in _SECTIONS.items():
     for command in commands:
