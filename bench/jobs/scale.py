@@ -9,7 +9,7 @@ from typing import Final
 
 from qunfs.bench.cells.target import Target
 from qunfs.bench.jobs import tree_dump, tree_loader
-from qunfs.bench.jobs.room_files import require_ok
+from qunfs.bench.jobs.service_calls import require_ok
 from qunfs.bench.jobs.whole_cluster import WholeClusterJob
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.rows import Case
