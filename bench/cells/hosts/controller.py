@@ -131,7 +131,7 @@ def _connected(destinations: Sequence[str]) -> Iterator[list[_Host]]:
                 if lost := [f"{host.destination} ({host.last_words()})" for host in hosts if host.end()]:
                     raise LocalError(
                         f"lost the connection to {', '.join(lost)}; a host stops its servers and removes their files "
-                        f"by itself within {SILENCE_SECONDS_MAX:.0f} s; measure again"
+                        f"by itself after at most {SILENCE_SECONDS_MAX:.0f} s of silence; measure again"
                     )
 
 
