@@ -5,7 +5,7 @@ import re
 from collections.abc import Collection, Sequence
 from itertools import chain, product
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 lazy from msgspec import structs
@@ -22,6 +22,11 @@ _RESERVED_NAMES: Final = (
     *("passthrough", "directory", "pbft", "fuse", "direct", "this"),
 )
 """Names that a rival may not have, because labels or ``share_of_*`` fields use them."""
+
+HostsOption = Annotated[
+    Path | None,
+    typer.Option("--hosts", metavar="FILE", help="Run the servers on these ssh destinations, one on each line."),
+]
 
 
 def refuse(context: typer.Context, names: Sequence[str], why: str) -> None:

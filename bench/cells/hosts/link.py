@@ -1,12 +1,13 @@
 """Exchange lines of JSON over a pair of pipes, and notice when the other end is gone."""
 
-import json
 import os
 import select
 import threading
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, BinaryIO, Final
+
+from qunfs.base import records
 
 SILENCE_SECONDS_MAX: Final = 30.0
 """Time without a heartbeat after which the other end counts as gone.  A network that fails closes no connection."""
@@ -28,7 +29,7 @@ class Link:
 
     def send(self, *message: object) -> None:
         """Send a list of values.  If the other end is gone, only :meth:`receive` says so."""
-        self._write(_MARK + json.dumps(message).encode())
+        self._write(_MARK + records.save(message))
 
     def receive(self) -> list[Any] | None:
         """Wait for the next message, or return None if the other end is gone."""
@@ -59,7 +60,7 @@ class Link:
                 *lines, rest = (rest + data).split(b"\n")
                 for line in lines:
                     if _MARK in line:
-                        self._received.put(json.loads(line.partition(_MARK)[2]))
+                        self._received.put(records.load(list[Any], line.partition(_MARK)[2]))
         os.close(source)
         self.is_lost.set()
         self._received.put(None)
