@@ -127,6 +127,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     shares_hosts: bool | None = None
     """Whether a server shared its machine with another, or with the client."""
     round_trip_ms: float | None = None
+    not_predicted: str | None = None
+    """Why the prediction did not run, although it was asked for."""
 
 
 class Latency(Struct, frozen=True, rename={"p999": "p99.9"}):
@@ -196,6 +198,8 @@ class Figures(Struct, frozen=True, kw_only=True):
     foreign_cpu: float | None = None
     stolen_cpu: float | None = None
     disturbed: bool = False
+    paused_s: float | None = None
+    """In a prediction, the real time for which the client's clock stood still."""
     struck_after_s: float | None = None
     stall_ms: float | None = None
     """The longest operation of a run during which a fault struck."""

@@ -9,7 +9,7 @@ from typing import Final
 
 import typer
 
-from qunfs.bench.commands import agent, attack, compare, contention, counter, creates, nfs, report, room, work
+from qunfs.bench.commands import agent, attack, compare, contention, counter, creates, nfs, postmark, report, room, work
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -33,6 +33,7 @@ def top() -> None:
 _SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
     "Measure your job": (
         compare.compare,
+        postmark.postmark,
         work.work,
         report.report,
     ),

@@ -146,7 +146,8 @@ ClientOption = Annotated[
 PredictOption = Annotated[
     bool,
     typer.Option(
-        "--prediction/--no-prediction", help="Run the job again, to predict its speed with a machine for each server."
+        "--prediction/--no-prediction",
+        help="Run the job five more times, to predict its speed with a machine for each server.",
     ),
 ]
 JsonOption = Annotated[

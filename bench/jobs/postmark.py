@@ -32,6 +32,7 @@ class PostMark(Job):
     """The PostMark mail server benchmark.  Only its transactions are timed, and each mount runs all of them."""
 
     shows_stall: ClassVar[bool] = True
+    is_predictable: ClassVar[bool] = True
 
     files: int = 200
     transactions: int = 1000

@@ -33,6 +33,7 @@ class PostMarkSlices(Job):
     """PostMark's transactions, replayed in time slices.  They give the speeds of the PostMark of the same size."""
 
     is_sliced: ClassVar[bool] = True
+    is_predictable: ClassVar[bool] = True
 
     files: int = PostMark.files
     transactions: int = PostMark.transactions

@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice, pairwise
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
@@ -57,6 +57,8 @@ class Shell(Job):
     ``prepare`` runs before it, untimed, on a mount of its own, so that the command starts with empty caches.  With
     ``is_warm``, it runs on the command's first mount instead.
     """
+
+    is_predictable: ClassVar[bool] = True
 
     command: str
     output_directory: Callable[[], Path]

@@ -19,11 +19,11 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from functools import cache
 from statistics import median
 from typing import Final
 
 from qunfs.base import libc
+from qunfs.bench.rows import Cell
 
 # The indexes of SharedClocks.values.
 PAUSED_S: Final = 0
@@ -107,6 +107,10 @@ class Machines:
         self.servers: Final = {first, *others}
         self._clocks: dict[tuple[float, float, bool], SharedClocks] = {}
 
+    def clocks_of(self, cell: Cell) -> SharedClocks:
+        """Return the clocks for a cell's cluster."""
+        return self.clocks(cell.delay_ms)
+
     def clocks(self, delay_ms: float = 0, slowdown: float = 1, *, is_paced: bool = False) -> SharedClocks:
         """Return the clocks for a cluster, which must not be started on the client's core alone.
 
@@ -135,7 +139,6 @@ def on_cores(cores: set[int]) -> Iterator[None]:
         os.sched_setaffinity(0, before)
 
 
-@cache
 def _hop_s(here: int, there: int) -> float:
     """Return the time for which a message between two idle cores is under way, apart from their processor time."""
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as ours:

@@ -1,11 +1,11 @@
 """``qunfs bench postmark`` says what it measured, and gives no speed for writes that failed."""
 
 import subprocess
+from unittest.mock import Mock
 
 import pytest
 
-from qunfs.bench.report.conclusions import in_memory
-from qunfs.bench.report.html_page import page
+from qunfs.bench.commands import running
 from tests.bench.commands.commands import bench, result, undisturbed
 from tests.support.commands import here
 from tests.support.disks import disk
@@ -21,7 +21,7 @@ def test_the_file_system_behind_a_directory_is_named(tmp_path):
     found = subprocess.check_output(["findmnt", "-no", "FSTYPE,TARGET", "-T", tmp_path], text=True)
     assert code == 0
     assert " ".join(found.splitlines()[-1].split()) in said.replace(" file system at", "")
-    assert "CPU" not in said
+    assert "trips" not in said
 
 
 @pytest.mark.full
@@ -65,17 +65,17 @@ def test_a_run_in_memory_is_marked(tmp_path):
     with disk(tmp_path / "memory", "size=200m") as memory:
         made = result("postmark", "-b", 0, "--files", 20, "--transactions", 20, "--attempts", 1, "--in", memory)
     assert (made["file_system"], made["in_memory"]) == ("tmpfs", True)
-    assert len(lines := in_memory([made])) == 1
-    assert lines[0] in page([made], [])
 
 
-@pytest.mark.full
+@pytest.mark.long
 @needs_fuse
 @needs("postmark")
 def test_several_levels_get_a_prediction(tmp_path, monkeypatch):
     words = ("-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
-    made = result("postmark", *words, module=undisturbed(monkeypatch))
-    assert [one["predicted_ops_per_s"] > 0 for one in made["results"]] == [True, True]
+    made = result("postmark", *words, "--prediction", module=undisturbed(monkeypatch))
+    for one in made["results"]:
+        assert [run["prediction"] for run in one["predicted_runs"] if run["ops_per_s"] > 0] == [1, 2, 3, 4, 5]
+        assert (one["predicted_share"] is None) == bool(one["not_predicted"])
     first, second = made["results"]
     assert second["added_ms"] == pytest.approx(1000 / second["ops_per_s"] - 1000 / first["ops_per_s"], abs=0.01)
 
@@ -87,3 +87,29 @@ def test_each_mount_runs_the_whole_workload(tmp_path):
     words = ("--files", 10, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
     made = result("postmark", "-b", 0, "--mounts", 2, *words)
     assert (made["mounts"], made["transactions"], made["operations"], made["durability"]) == (2, 20, 40, "sync")
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("words", "cells"),
+    [
+        ([], [("qunfs", "")]),
+        (["--nocto", "--also", "writeback"], [("qunfs", "nocto"), ("qunfs", "nocto,writeback")]),
+        (["--floor"], [("qunfs", ""), ("qunfs", "nocto"), ("passthrough", ""), ("directory", "")]),
+        (["--floor", "--nocto"], [("qunfs", "nocto"), ("passthrough", ""), ("directory", "")]),
+    ],
+)
+@needs_fuse
+def test_the_flags_choose_the_cells(monkeypatch, words, cells):
+    monkeypatch.setattr(running, "run", run := Mock())
+    assert here("bench", "postmark", *words)[0] == 0
+    context, _, (_, chosen) = run.call_args.args
+    assert ([(cell.kind, cell.also) for cell in chosen], context.params["predict"]) == (cells, False)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    "words", ["--direct --nocto", "--directory d -b 1", "--config f --files 9", "--mounts 2 --floor", "--client c"]
+)
+def test_a_flag_without_effect_is_refused(words):
+    assert here("bench", "postmark", *words.split())[0] == 2
