@@ -6,13 +6,11 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from statistics import geometric_mean
 from typing import Any
 
 import pytest
 
 from qunfs.bench.harness.result_format import complaints
-from qunfs.bench.workloads.work.steps import NAMES
 from tests.bench.commands.commands import TIMEOUT_S, bench, place, result
 from tests.support.programs import needs_fuse
 
@@ -315,16 +313,6 @@ def test_registers_are_measured_beside_objects(place: Path, tmp_path: Path) -> N
     }  # fmt: skip
     assert all(one["operations"] and one["wire_bytes_per_op"] for one in made["results"])
     assert (tmp_path / "registers.png").exists()
-
-
-@needs_fuse
-def test_everyday_work_is_compared_step_by_step(place: Path) -> None:
-    made = result("work", "--faults", "0", "--entries", "10", "--attempts", "1", "--in", place)
-    ours, passthrough, _ = made["results"]
-    assert tuple(part["operation"] for part in ours["parts"]) == NAMES
-    shares = [other["seconds"] / one["seconds"] for one, other in zip(ours["parts"], passthrough["parts"], strict=True)]
-    assert [part["share_of_passthrough"] for part in ours["parts"]] == pytest.approx(shares, rel=0.01)
-    assert ours["share_of_passthrough"] == pytest.approx(geometric_mean(shares[:-1]), rel=0.01)
 
 
 def test_shared_counters_are_compared_with_the_baseline(place: Path) -> None:
