@@ -8,7 +8,7 @@ from pathlib import Path
 
 from qunfs.base import records
 from qunfs.bench.baselines.pbft import service
-from qunfs.bench.baselines.pbft.core.tuning import Tuning
+from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from qunfs.cli.main import plain_errors
 from qunfs.cluster import load
 from qunfs.host import processes
@@ -20,7 +20,7 @@ def main() -> int:
     parser.add_argument("directory", type=Path, help="the cluster's directory")
     parser.add_argument("--server", type=int, required=True, help="number of the replica, from 0")
     parser.add_argument("--durability", choices=("sync", "async"), default="async")
-    parser.add_argument("--tuning", type=partial(records.load, Tuning), default="{}", metavar="JSON")
+    parser.add_argument("--tuning", type=partial(records.load, Tuning), default=DEFAULT_TUNING, metavar="JSON")
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     processes.raise_descriptor_limit()
