@@ -4,7 +4,7 @@ import math
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from multiprocessing.connection import Connection, Pipe, wait
@@ -117,7 +117,6 @@ def client_processes(
     on_progress: OnStep = str,
     *,
     program: str = PROGRAM,
-    environment: Mapping[str, str] = frozendict(),
 ) -> Iterator[Clients]:
     """Run a process for each opener, and enter the block when all have opened their loads.
 
@@ -147,7 +146,7 @@ def client_processes(
                     stderr=output,
                     start_new_session=True,
                     cwd="/",
-                    env={**daemon_environment(), **environment},
+                    env=daemon_environment(),
                 )
                 stack.callback(stop, process)
         clients.exchange(openers, on_progress, SILENT_SECONDS_MAX)

@@ -271,5 +271,5 @@ def _extra(line: Line) -> _Cells:
     return {
         plain(name.removeprefix(f"{line.case.workload}.").replace(".", " ", 1).replace("_", " ")): labels.shown(value)
         for name, value in line.figures.extra.items()
-        if name not in _UNSHOWN and not name.endswith(_UNSHOWN_ENDS)
+        if name not in _UNSHOWN and not name.endswith(_UNSHOWN_ENDS) and not name.startswith("tuning.")
     }

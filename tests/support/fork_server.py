@@ -43,7 +43,6 @@ _FORKED: Final = (
     "qunfs.bench.baselines.",
     "qunfs.bench.levels.",
     "tests.maintenance.resize.killed",
-    "tests.support.counted_runs",
     "tests.support.fuse_process",
     "tests.support.lingering",
     "tests.support.self_description",

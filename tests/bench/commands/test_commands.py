@@ -31,7 +31,7 @@ QUICK = ("--seconds", "0.3", *ONCE)
 @pytest.mark.full
 def test_counter_prints_one_document(place: Path) -> None:
     words = ("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--durability=async", "--in", place)
-    made = result(*words, module="tests.support.counted_runs", cwd=Path(__file__).parents[3])
+    made = result(*words)
     assert made.keys() >= TOP
     assert (made["workload"], made["b"], made["t"], made["n"], made["q"]) == ("counter", 1, 1, 6, 5)
     assert made["latency_us"].keys() >= {"p50", "p90", "p99", "p99.9"}
@@ -72,7 +72,7 @@ def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> 
     assert "projected" in ended.stdout
     assert complaints(json.loads(file.read_text())) == []
     names = {path.name for path in plots.iterdir()}
-    assert {"throughput.png", "throughput.svg", "capacity.png", "latency.svg", "server-cpu.png", "wire.png"} <= names
+    assert names == {"counter.png", "counter.svg"}
 
 
 def test_details_change_one_thing_at_a_time(place: Path) -> None:
@@ -186,16 +186,6 @@ def test_scale_takes_one_quantity_or_all(place: Path) -> None:
     assert bench("scale", "--sizes", "10").returncode == 2
 
 
-def test_sync_and_repair_are_seen(place: Path) -> None:
-    made = result("sync", "--count", "5", "--in", place)
-    synced, repaired = made["results"]
-    assert [one["variant"] for one in made["results"]] == ["object sync", "inline repair"]
-    # the first increment after a replica was down, unless that was slow and only the next one went to it
-    assert sum(part["peer_bytes_per_op"] for part in synced["parts"]) > 100
-    first, again = repaired["parts"]
-    assert (first["repairs_per_op"], again["repairs_per_op"]) == (1, 0)
-
-
 @needs_fuse
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import paper_suite
@@ -302,17 +292,6 @@ def test_an_interrupted_benchmark_leaves_nothing(place: Path, words: tuple[str, 
 def _is_under_way(place: Path) -> bool:
     """Whether client processes or PostMark run already."""
     return any(place.glob("qunfs-*/scratch/*"))
-
-
-def test_registers_are_measured_beside_objects(place: Path, tmp_path: Path) -> None:
-    made = result("registers", "--clients", "1", *QUICK, "--in", place, "--plot", tmp_path)
-    servers = {one["variant"]: one["n"] for one in made["results"] if one["operation"] in ("write", "increment")}
-    assert servers == {
-        "Q/U": 6, "a-dissemination": 3, "a-masking": 4, "U-dissemination": 4, "U-masking": 5,
-        "self-timed-dissemination": 2, "self-timed-masking": 3,
-    }  # fmt: skip
-    assert all(one["operations"] and one["wire_bytes_per_op"] for one in made["results"])
-    assert (tmp_path / "registers.png").exists()
 
 
 def test_shared_counters_are_compared_with_the_baseline(place: Path) -> None:

@@ -6,15 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.existing_cluster import existing_system
-from qunfs.bench.harness.replicas import observed
-from qunfs.bench.workloads.counters import borrowed_counters
-from qunfs.bench.workloads.counters.counter import Load, counters_of, placed
-from qunfs.bench.workloads.counters.counter_client import fetch_of, increment_of
-from qunfs.protocol.model.packing import pack
 from tests.bench.commands.commands import place as place
 from tests.support import long_line
-from tests.support.clusters import temporary_replicas
 from tests.support.private_network import private_site
 from tests.support.programs import needs_fuse
 
@@ -125,37 +118,3 @@ def test_a_user_who_may_not_write_at_the_top_is_told(desk):
     ended = desk.site.attempt("desk", f"cd /; setpriv --reuid daemon --regid daemon --clear-groups {words}")
     assert ended.returncode == 1
     assert "client-2 cannot make a directory at the top of the tree: Permission denied" in ended.stdout
-
-
-def test_counters_in_use_are_passed_over_and_ours_go_back_to_zero(place):
-    with (
-        temporary_replicas(0, "async", place) as theirs,
-        existing_system(theirs.cluster.directory, None, place, print, to_mount=False) as system,
-        observed(system) as servers,
-    ):
-
-        def count(load):
-            (counter,) = counters_of(load, 1)
-            servers.run(lambda core: core.update(increment_of(counter, 7)))
-            return counter
-
-        with placed(system, servers, Load(1)) as first:
-            used = count(first)
-            with pytest.raises(KeyboardInterrupt), placed(system, servers, Load(1)) as second:  # noqa: PT012
-                ours = count(second)
-                raise KeyboardInterrupt
-            assert [servers.query(fetch_of(counter)).value for counter in (used, ours)] == [pack(7), pack(0)]
-
-
-@pytest.mark.full
-def test_loads_of_any_size_get_their_own_counters_even_if_they_look_at_once(place, monkeypatch):
-    with (
-        temporary_replicas(0, "async", place) as theirs,
-        existing_system(theirs.cluster.directory, None, place, print, to_mount=False) as system,
-        observed(system) as servers,
-    ):
-        monkeypatch.setattr(borrowed_counters, "_value", lambda *_: 0)
-        with placed(system, servers, Load(4)) as first, placed(system, servers, Load(7)) as second:
-            assert set(counters_of(first, 1)).isdisjoint(counters_of(second, 1))
-        with placed(system, servers, Load(4)) as again:
-            assert again == first

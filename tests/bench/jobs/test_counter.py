@@ -147,11 +147,17 @@ def test_counters_of_a_users_cluster_are_borrowed_and_reset(tmp_path, monkeypatc
         def borrowed(clients):
             return scratch_counters(servers, lambda above: Counter(clients).ids(1, above))
 
-        with pytest.raises(KeyboardInterrupt), borrowed(2) as first:  # noqa: PT012
-            ids = Counter(2).ids(1, first)
-            servers.run(lambda core: core.update(increment_of(ids[0], 7)))
-            raise KeyboardInterrupt
-        assert [value_of(servers, one) for one in ids] == [0, 0]
+        def count(first):
+            (one,) = Counter().ids(1, first)
+            servers.run(lambda core: core.update(increment_of(one, 7)))
+            return one
+
+        with borrowed(1) as first:
+            used = count(first)
+            with pytest.raises(KeyboardInterrupt), borrowed(1) as second:  # noqa: PT012
+                ours = count(second)
+                raise KeyboardInterrupt
+            assert [value_of(servers, one) for one in (used, ours)] == [7, 0]
 
         monkeypatch.setattr(borrowed_counters, "value_of", lambda *_: 0)  # As if both looked at the same time.
         with borrowed(4) as first, borrowed(7) as second:

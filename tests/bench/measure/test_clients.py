@@ -20,7 +20,10 @@ from qunfs.bench.rows import Case
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.fakes import FakeTarget
 
-FOUND = {"PYTHONPATH": os.getcwd()}
+
+@pytest.fixture(autouse=True)
+def children_find_the_tests(monkeypatch, request):
+    monkeypatch.setenv("PYTHONPATH", str(request.config.rootpath), prepend=os.pathsep)
 
 
 class Counting:
@@ -75,7 +78,7 @@ def test_too_few_descriptors_are_refused(monkeypatch):
 @pytest.mark.long
 def test_a_run_counts_all_processes_but_not_the_warm_up(tmp_path):
     meter = Meter(Case(workload="w", operation="o"), FakeTarget(tmp_path), Strike(), list, Mock())
-    with client_processes([partial(counting, 1), partial(counting, 2)], tmp_path, environment=FOUND) as clients:
+    with client_processes([partial(counting, 1), partial(counting, 2)], tmp_path) as clients:
         _, reports = clients.run(meter, Order(count=5, loops="calls"), warm_up=60)
     ((_, _, figures),) = meter.results()
     assert [len(report.latencies_ns) for report in reports] == [5, 10]
@@ -86,7 +89,7 @@ def test_a_run_counts_all_processes_but_not_the_warm_up(tmp_path):
 @pytest.mark.parametrize(("function", "cause"), [(refuse, "no such counter"), (die, "exited")])
 def test_a_failed_process_is_one_error(tmp_path, function, cause):
     with (
-        client_processes([partial(counting, 1)], tmp_path, environment=FOUND) as clients,
+        client_processes([partial(counting, 1)], tmp_path) as clients,
         pytest.raises(LocalError, match=cause),
     ):
         clients.ask(function)
