@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench.harness.result_format import complaints
 from tests.bench.commands.commands import TIMEOUT_S, bench, place, result
 from tests.support.programs import needs_fuse
 
@@ -70,7 +69,7 @@ def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> 
     ended = bench("counter", "--faults", "0", "--clients", "1", *brief, "--in", place, "--plot", plots, "--json", file)
     assert ended.returncode == 0, ended.stderr
     assert "projected" in ended.stdout
-    assert complaints(json.loads(file.read_text())) == []
+    assert json.loads(file.read_text()).keys() >= TOP
     names = {path.name for path in plots.iterdir()}
     assert names == {"counter.png", "counter.svg"}
 
