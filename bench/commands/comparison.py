@@ -36,7 +36,10 @@ class Sizes:
 
     def on_files(self) -> list[Job]:
         """Return the jobs that need PostMark and FUSE."""
-        return [PostMark(files=self.files, transactions=self.transactions), PostMarkSlices(files=self.files)]
+        return [
+            PostMark(files=self.files, transactions=self.transactions),
+            PostMarkSlices(self.files, self.transactions),
+        ]
 
     def on_counters(self) -> list[Job]:
         """Return the jobs that need only a cluster."""

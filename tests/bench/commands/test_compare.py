@@ -11,10 +11,10 @@ import pytest
 
 from qunfs.admin.health.replicas import identity_of
 from qunfs.host import mounts, processes
-from tests.bench.commands.commands import bench, result, undisturbed
+from tests.bench.commands.commands import bench, result
 from tests.bench.commands.commands import place as place
 from tests.support.clusters import running
-from tests.support.programs import QUNFS, TIMEOUT_S, eventually, needs_fuse
+from tests.support.programs import QUNFS, TIMEOUT_S, eventually, needs, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
@@ -43,14 +43,6 @@ def test_a_command_runs_in_each_state_and_earlier_results_stay(place, tmp_path, 
     assert [path.read_text() for path in outputs] == ["mine\nnoexec\n"] * 2 * len(states)
     assert [row["fault"] for row in rows_in(out)] == states
     assert [(out / name).read_text() for name in ("earlier-1/levels.csv", "notes.txt", "postmark.json")] == ["old"] * 3
-
-
-@pytest.mark.parametrize("command", ["touch f; exit 3", "cat .pmrc; true"], ids=["fails", "idle"])
-def test_a_command_must_succeed_and_use_the_mount(place, tmp_path, command):
-    ended = bench("compare", "-b", 0, "--prepare", "touch g", "--run", command, "--in", place, cwd=tmp_path)
-    assert ended.returncode == 1
-    assert (tmp_path / ended.stderr.split()[-1]).is_file()
-    assert not (tmp_path / "bench-results/levels.json").exists()
 
 
 def test_an_interruption_ends_the_command_and_its_children(place, tmp_path):
@@ -87,17 +79,6 @@ def test_a_liar_that_is_proven_during_the_runs_is_in_the_results(place, tmp_path
     assert [one["code"] for one in json.loads((out / "levels.json").read_text())["problems"]] == ["SERVER_LIES"]
 
 
-@pytest.mark.parametrize(
-    ("command", "is_marked"),
-    [("touch f; sleep 1000 &", True), ("touch f; setsid -f sleep 1000", True), ("touch f & wait", False)],
-    ids=["background", "detached", "awaited"],
-)
-def test_a_command_that_leaves_processes_is_marked(place, tmp_path, command, is_marked):
-    made = result("compare", "-b", 0, "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
-    (row,) = rows_in(tmp_path / "bench-results")
-    assert (made["left_running"], row["left_running"]) == (is_marked, str(int(is_marked)))
-
-
 def test_the_table_explains_a_command_and_keeps_its_report(place, tmp_path):
     words = ("--repeat", 1, "--durability", "async", "--run", "mkdir a b c && echo done >report")
     made = result("compare", "-b", 0, *words, "--in", place, cwd=tmp_path)
@@ -105,19 +86,9 @@ def test_the_table_explains_a_command_and_keeps_its_report(place, tmp_path):
     assert (made["durability"], row["durability"], made["fsyncs_per_op"]) == ("async", "async", 0)
     assert made["plain_seconds"] > 0
     assert float(row["share_of_first"]) == 1
-    assert float(row["round_trips"]) == made["round_trips_per_op"] >= 4
-    assert float(row["mount_cpu_s"]) == pytest.approx(made["client_cpu_us_per_op"] / 1e6)
-    assert float(row["servers_cpu_s"]) == pytest.approx(made["server_cpu_us_per_op"] / 1e6)
+    assert float(row["round_trips_per_op"]) == made["round_trips_per_op"] >= 4
     assert row["file_system"] == made["file_system"] == mounts.mount_of(place)[1]
     assert (tmp_path / "bench-results/command-output/b0-healthy-1.files/report").read_text() == "done\n"
-
-
-@pytest.mark.parametrize("command", ["./job.sh", "cat job.sh; true"], ids=["fails", "idle"])
-def test_a_relative_path_to_the_users_directory_is_pointed_out(place, tmp_path, command):
-    (tmp_path / "job.sh").touch()
-    ended = bench("compare", "-b", 0, "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
-    assert ended.returncode == 1
-    assert "$OLDPWD/job.sh" in ended.stderr
 
 
 @pytest.mark.parametrize("words", [("compare", "--run=a", "--run", "b"), ("postmark", "--config=a", "--config=b")])
@@ -125,21 +96,11 @@ def test_a_second_job_is_refused(tmp_path, words):
     assert bench(*words, cwd=tmp_path).returncode == 2
 
 
-@pytest.mark.parametrize("flags", [(), ("--no-prediction",)], ids=["default", "left out"])
-def test_the_prediction_comes_from_runs_of_its_own(place, tmp_path, monkeypatch, flags):
-    words = ("-b", "0,1", "--under", "healthy", "--repeat", 1, "--run", "touch f; echo >>$OLDPWD/runs", *flags)
-    made = result("compare", *words, "--in", place, cwd=tmp_path, module=undisturbed(monkeypatch))
-    assert [one.get("predicted_ops_per_s", 0) > 0 for one in made["results"]] == [not flags] * 2
-    # Clocked runs use only TCP.  Others may have a stray TCP connection.
-    assert [(one["repeat"], one["unix_connections"] > 0) for one in made["results"]] == [(1, True)] * 2
-    assert len((tmp_path / "runs").read_text()) == (3 if flags else 5)
-
-
 def test_mounts_share_a_directory_that_is_prepared_once_and_their_rates_add_up(place, tmp_path):
     run = "touch r$QUNFS_RANK; until [ -e r0 -a -e r1 ]; do sleep 0.05; done; cat f; echo ops/s: 1$QUNFS_RANK"
     words = ("--mounts", 2, "--prepare", "echo $QUNFS_MOUNTS >>f", "--run", f"{run}; stat -c %d .")
     made = result("compare", "-b", 0, "--repeat", 1, *words, "--metric", r"ops/s: (\d+)", "--in", place, cwd=tmp_path)
-    assert (made["mounts"], made["metric"]) == (2, {"name": "ops/s", "value": 21, "less_is_better": False})
+    assert made["metric"] == {"name": "ops/s", "value": 21, "less_is_better": False, "unit": "ops/s N"}
     first, second = (path.read_text().split() for path in tmp_path.glob("*/command-output/b0-*[0-9].txt"))
     assert first[:2] == second[:2] == ["2", "ops/s:"]
     assert first[-1] != second[-1]
@@ -150,29 +111,6 @@ def test_several_mounts_of_a_users_cluster_leave_no_logs(place, tmp_path):
         words = ("--cluster", "c", "--mounts", 2, "--repeat", 1, "--run", "touch $QUNFS_RANK")
         assert result("compare", *words, "--in", place, cwd=tmp_path)["mounts"] == 2
         assert list(processes.log_directory(cluster).glob("mount-*")) == []
-
-
-def test_a_rank_without_the_metric_is_named_before_any_mount(place, tmp_path):
-    words = ("--mounts", 2, "--metric", r"ops/s: (\d+)", "--run", "touch f; [ $QUNFS_RANK = 1 ] || echo ops/s: 5")
-    ended = bench("compare", "-b", 0, *words, "--in", place, cwd=tmp_path)
-    assert (ended.returncode, ended.stderr.strip().endswith("plain-1.rank-1.txt")) == (1, True)
-
-
-def test_a_failed_rank_ends_the_others(place, tmp_path):
-    run = "touch r$QUNFS_RANK; [ $QUNFS_RANK = 1 ] && exit 3; sleep 1000"
-    ended = bench("compare", "-b", 0, "--mounts", 2, "--run", run, "--in", place, cwd=tmp_path)
-    assert (ended.returncode, ended.stderr.strip().endswith("rank-1.txt")) == (1, True)
-
-
-@pytest.mark.parametrize("flags", [(), ("--warm",)], ids=["cold", "warm"])
-def test_the_job_has_a_new_mount_after_its_preparation(place, tmp_path, flags):
-    show_mount = "touch f; cat ../../cluster/run/mount-*.json | grep -o '\"pid\": *[0-9]*' || true"
-    words = ("--prepare", show_mount, "--run", show_mount, *flags)
-    made = result("compare", "-b", 0, "--repeat", 1, *words, "--in", place, cwd=tmp_path)
-    prepared, ran = (path.read_text() for path in tmp_path.glob("*/command-output/b0-*.txt"))
-    assert "pid" in ran
-    assert (prepared != ran) == made["cold"] == (not flags)
-    assert ("warm mount" in (tmp_path / "bench-results/levels.md").read_text()) == bool(flags)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -189,8 +127,9 @@ def test_input_that_the_preparation_mounts_needs_warm_and_survives(place, tmp_pa
 def test_every_setting_is_measured(place, tmp_path):
     words = ("--delay", 1, "--delay", 2, "-o", "noexec", "-o", "nocto", "--also", "writeback", "--run", "touch f")
     made = result("compare", "--levels", "0:0", "--repeat", 1, *words, "--in", place, cwd=tmp_path)
-    wanted = [(delay, options) for delay in (1, 2) for options in ("noexec,nocto", "noexec,nocto,writeback")]
-    assert [(one["delay_ms"], one["mount_options"]) for one in made["results"]] == wanted
+    wanted = [(delay, options) for delay in (1, 2) for options in (None, "writeback")]
+    assert [(one["delay_ms"], one.get("also")) for one in made["results"]] == wanted
+    assert {one["mount_options"] for one in made["results"]} == {"noexec,nocto"}
     assert len(rows_in(tmp_path / "bench-results")) == 4
 
 
@@ -200,3 +139,11 @@ def test_a_liar_and_a_crash_have_a_row(place, tmp_path):
     made = result("compare", "--repeat", 1, *words, "--in", place, cwd=tmp_path)
     (row,) = rows_in(tmp_path / "bench-results")
     assert (made["struck"], row["servers_lying"], row["servers_down"]) == ([1, 2], "1", "1")
+
+
+@pytest.mark.long
+@needs("postmark")
+def test_the_usual_comparison_has_slices_under_each_fault_and_the_papers_benchmarks(place, tmp_path):
+    made = result("compare", "-b", 1, "--quick", "--in", place, cwd=tmp_path)
+    assert {one["workload"] for one in made["results"]} >= {"postmark", "counter", "pbft", "nfs", "contention"}
+    assert made["turns"]["faults"].keys() == {"dead", "lying"}

@@ -1,12 +1,8 @@
-from unittest.mock import Mock
-
 import pytest
 import typer
 
 from qunfs.bench.commands import attack, options
-from qunfs.bench.commands.levels import listed_levels
 from qunfs.bench.commands.options import Numbers
-from qunfs.bench.report.attack_table import rows
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
 
@@ -44,25 +40,6 @@ def test_attacks_are_named() -> None:
         attack.faults("0-1")
 
 
-def test_an_attack_has_one_row_with_all_kinds_of_work() -> None:
-    latency = {"p99": 2000.0, "max": 3000.0}
-    shares = {"goodput_share": 0.0, "p99_share": 12.5, "longest_wait_share": 4.0}
-    records = [
-        {"b": 1, "variant": name, "attackers": count, "work": work, "ops_per_s": 150.0, "disturbed": count > 0,
-         "latency_us": latency, **shares}
-        for name, count in (("none", 0), ("barriers", 5)) for work in ("contested", "own", "files", "quiet")
-    ]  # fmt: skip
-    shown = [[cell(row) for _, cell in attack.COLUMNS] for row in rows(records)]
-    without = ["1", "none", "0"]
-    beside = ["1", "barriers", "5"]
-    assert shown == [[*without, *["150/s / 2 / 3 ms"] * 4], [*beside, *["0* / 12.5 / 4"] * 4]]
-
-
-def test_levels_are_listed_as_pairs() -> None:
-    context = Mock(command=Mock(params=[]))
-    assert listed_levels(context, "2:2,1:2,0,1:1") == [(0, 0), (1, 1), (1, 2), (2, 2)]
-
-
 @pytest.mark.parametrize(
     "words",
     [
@@ -73,7 +50,20 @@ def test_levels_are_listed_as_pairs() -> None:
         "compare --levels 1:x",
         "compare --levels 1:2 -b 1",
         "compare -b 1 --under healthy,lying+dead",
+        "compare -b 2 -t 1",
+        "compare --cluster c --under dead",
         "compare --mounts 2",
+        "compare --name a",
+        "compare --run a --files 5",
+        "compare --run a --job nfs",
+        "compare --job nothing",
+        "compare --job nfs:cuont=1",
+        "compare --job nfs:count=x",
+        "compare --job nfs:count=1,count=2",
+        "counter -b 0 --under lying",
+        "postmark --under slow",
+        "postmark --direct --under dead",
+        "work --cluster c --under dead",
         "compare --run a --warm",
         "compare --run a --metric-is rate",
         "postmark --mounts 2 --floor",

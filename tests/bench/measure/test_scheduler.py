@@ -115,3 +115,8 @@ def test_an_error_names_its_run():
 
     with pytest.raises(LocalError, match=DEAD.name):
         measured([Failing()], [DEAD], None)
+
+
+def test_slices_are_cut_down_to_the_time_limit():
+    rows = measured([Sliced()], [HEALTHY, DEAD], None, Plan(slices_s=3600, seconds_max=0)).rows
+    assert len(rows) == 2 * SLICES_MIN
