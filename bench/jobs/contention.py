@@ -70,8 +70,10 @@ class Contention(ProtocolJob):
 
 
 def _latencies(group: str, reports: Sequence[Report]) -> dict[str, Scalar]:
+    if not reports:
+        return {group: None}
     latency = latency_of(ns for report in reports for ns in report.latencies_ns)
-    return {f"{group}.{name}": us for name, us in msgspec.to_builtins(latency).items() if reports}
+    return {f"{group}.{name}": us for name, us in msgspec.to_builtins(latency).items()}
 
 
 @asynccontextmanager

@@ -336,7 +336,10 @@ def _compare(lines: Sequence[Line]) -> None:
             line.why_no_share = _why_no_share(line, baselines[line].get(FIRST_LEVEL))
     scaling = [line for line in lines if "speedup" in line.shares]
     for loads in grouped(scaling, lambda line: line.shares["speedup"].baseline).values():
-        max(loads, key=lambda line: line.shares["speedup"].ratio.value).is_peak = True
+        # Where clients were measured with and without connections of their own, the peak is one of those with them.
+        by_clients = grouped(loads, lambda line: (line.case.clients, line.cell.mounts)).values()
+        most = [max(same, key=lambda line: int(line.case.settings.get("connections") or 0)) for same in by_clients]
+        max(most, key=lambda line: line.shares["speedup"].ratio.value).is_peak = True
 
 
 def _baselines_of(line: Line, lines: Sequence[Line], rules: Mapping[str, _Baseline]) -> dict[str, Line]:
