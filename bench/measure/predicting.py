@@ -9,7 +9,7 @@ from msgspec import structs
 
 from qunfs.bench.measure.job import Job
 from qunfs.bench.measure.scheduler import Group, Scheduler, View
-from qunfs.bench.prediction.clocks import Machines, on_cores
+from qunfs.bench.prediction.clocks import Machines
 from qunfs.bench.prediction.estimate import REPEATS, why_not
 from qunfs.bench.rows import Cell, Fault, Kind
 from qunfs.protocol.model.errors import LocalError
@@ -68,8 +68,7 @@ def _repeat(measured: Scheduler, groups: Sequence[Group]) -> str:
         clocked = [(jobs, [structs.replace(cell, prediction=number) for cell in cells]) for jobs, cells in groups]
         scheduler = Scheduler(measured.origin, plan, access, _RepeatView(measured.view, number))
         try:
-            with on_cores(machines.servers):
-                scheduler.measure(clocked)
+            scheduler.measure(clocked)
         except (LocalError, OSError) as error:
             return f"its run failed: {error}"
         measured.rows += scheduler.rows

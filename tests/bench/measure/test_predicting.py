@@ -39,10 +39,8 @@ def test_each_repeat_has_its_own_cells_and_clocks(monkeypatch):
 @pytest.mark.parametrize("error", [LocalError("no server"), OSError(errno.ENOSPC, "full")])
 def test_the_measured_rows_survive_a_failed_prediction(monkeypatch, error):
     monkeypatch.setattr(Scheduler, "measure", Mock(side_effect=error))
-    cores = os.sched_getaffinity(0)
     line = predicted([PostMark()], LEVELS)[1]
     assert (line.value.value, line.predicted, str(error) in line.not_predicted) == (50, None, True)
-    assert os.sched_getaffinity(0) == cores
 
 
 @pytest.mark.parametrize(
