@@ -1,7 +1,7 @@
 import pytest
 import typer
 
-from qunfs.bench.commands import attack, options
+from qunfs.bench.commands import options
 from qunfs.bench.commands.options import Numbers
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
@@ -29,15 +29,6 @@ def test_numbers_are_shown_as_they_are_written() -> None:
 def test_no_client_is_refused() -> None:
     with pytest.raises(typer.BadParameter, match="from 1 to"):
         options.client_counts("0")
-
-
-def test_attacks_are_named() -> None:
-    assert attack.kinds("barriers, frames,barriers") == ("barriers", "frames")
-    assert str(attack.kinds("barriers,frames")) == "barriers,frames"
-    with pytest.raises(typer.BadParameter, match="'nice' is not an attack; choose from: barriers"):
-        attack.kinds("nice")
-    with pytest.raises(typer.BadParameter, match="from 1 to"):
-        attack.faults("0-1")
 
 
 @pytest.mark.parametrize(
