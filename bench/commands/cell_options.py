@@ -40,7 +40,7 @@ def cells_of(context: typer.Context, **instead: object) -> list[Cell]:
 
     ``instead`` replaces the values of parameters.  Raises typer.BadParameter, or LocalError for a mount option.
     """
-    given = context.params | instead
+    given: dict[str, Any] = context.params | instead
     options = ",".join(given.get("mount_options") or ())
     variants = ["", *(given.get("also") or ())]
     for also in variants:

@@ -15,10 +15,10 @@ lazy from qunfs.bench.rows import Row
 lazy from qunfs.bench.system import interruptible
 
 
-def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None = None, name: str = "") -> None:
-    """Measure one group after the other.  The plan is that of --repeat and --attempts, unless one is given.
+def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None = None, name: str = "") -> list[Row]:
+    """Measure one group after the other, and return the rows.
 
-    ``name`` is the user's name for the only job.
+    The plan is that of --repeat and --attempts, unless one is given.  ``name`` is the user's name for the only job.
     """
 
     def rows() -> list[Row]:
@@ -36,3 +36,4 @@ def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None
         if context.params.get("predict"):
             predict(scheduler, groups)
         outputs.finish(rows(), scheduler.missed)
+    return rows()

@@ -37,7 +37,7 @@ from qunfs.bench.jobs.postmark_file import require_plain_numbers
 from qunfs.bench.jobs.shell_processes import CommandFailed, advice, execute, kill_marked, words_of
 from qunfs.bench.measure.job import Job, RunLeftOut
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.rows import COMMAND, FUSE, Case, Cell, Fault, Kind
+from qunfs.bench.rows import COMMAND, FUSE, Case, Cell, Fault, Kind, Scalar
 from qunfs.bench.system import detach_below, scratch_name
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.host.mounts import mounted_below
@@ -70,8 +70,8 @@ class Shell(Job):
 
     @property
     def case(self) -> Case:
-        cold = {"cold": not self.is_warm} if self.prepare else {}
-        settings = frozendict(run=self.command, prepare=self.prepare, **cold)
+        cold: dict[str, Scalar] = {"cold": not self.is_warm} if self.prepare else {}
+        settings: frozendict[str, Scalar] = frozendict({"run": self.command, "prepare": self.prepare, **cold})
         return Case(workload=COMMAND, operation="run", variant=FUSE, settings=settings)
 
     def check(self) -> None:

@@ -189,3 +189,13 @@ def test_a_command_that_only_logs_hardly_uses_the_mount(cpu_us, trips, is_idle):
     (row,) = timed(level(0), 1, repeat=1)
     figures = Figures(seconds=0.5, mount_cpu_us_per_op=cpu_us, round_trips_per_op=trips)
     assert summarize([replace(row, figures=figures)])[0].is_hardly_used == is_idle
+
+
+@pytest.mark.parametrize(("cpu_us", "has_share"), [(2e5, False), (1.9e6, True)])
+def test_a_command_without_reads_and_writes_shows_a_fixed_time_by_its_processor_time(cpu_us, has_share):
+    made = [
+        replace(row, figures=Figures(seconds=2, system_calls=30, client_cpu_us_per_op=used_us))
+        for cell, used_us in ((PLAIN, 2e6), (level(0), cpu_us), (level(1), cpu_us))
+        for row in timed(cell, 2)
+    ]
+    assert (FIRST_LEVEL in summarize(made)[1].shares) == has_share
