@@ -81,7 +81,7 @@ class ReplicaMonitor:
 
         return trio.from_thread.run(ask, trio_token=self.token)
 
-    def run(self, work: Callable[[QuClient], Awaitable[None]]) -> None:
+    def run(self, work: Callable[[QuClient], Awaitable[object]]) -> None:
         """Run ``work`` with the client in the background thread, and wait for it.  The wait can be interrupted."""
         trio.from_thread.run(work, self.core, trio_token=self.token)
 
