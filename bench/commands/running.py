@@ -8,7 +8,7 @@ from qunfs.bench.commands.cell_options import access_of
 from qunfs.bench.commands.outputs import outputs_of
 from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.protocol.model.errors import LocalError
-lazy from qunfs.bench.measure.origin import this_origin
+lazy from qunfs.bench.measure.origin import finished, this_origin
 lazy from qunfs.bench.measure.predicting import predict
 lazy from qunfs.bench.measure.scheduler import Group, Plan, Scheduler
 lazy from qunfs.bench.rows import Row
@@ -22,7 +22,10 @@ def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None
     """
 
     def rows() -> list[Row]:
-        return [replace(row, case=replace(row.case, name=name or row.case.name)) for row in scheduler.rows]
+        origin = finished(scheduler.origin)
+        return [
+            replace(row, origin=origin, case=replace(row.case, name=name or row.case.name)) for row in scheduler.rows
+        ]
 
     plan = plan or Plan(context.params.get("repeat", 1), context.params.get("attempts", 1))
     access = access_of(context)

@@ -29,15 +29,11 @@ class Timed:
     operations: int = 1
     seconds: float = 0.0
     """The time of the operations.  It is the length of the block, unless the job sets it."""
-    is_sample: bool = False
-    """True if the load has lasted for the whole block, but only the operations of ``seconds`` are counted."""
     ops_per_s: float | None = None
     """The speed, if it is not the quotient of the two."""
     latencies_ns: Sequence[int] = ()
     latency_us: Latency | None = None
     """The distribution, if the single latencies are not known."""
-    longest_ns: int = 0
-    """The longest wait of an operation that has no latency, because it had not ended."""
     client_cpu_s: float = 0.0
     """The processor time of the job's clients.  The meter adds that of the mounts."""
     client_mb: float = 0.0
@@ -64,11 +60,6 @@ class _Used:
     stolen: float
     by_server: list[dict[str, float]]
 
-    @property
-    def share(self) -> float:
-        """The share of the servers' and mounts' work that belongs to the counted operations."""
-        return min(1.0, self.timed.seconds / self.length_s) if self.timed.is_sample else 1.0
-
 
 class Meter:
     """The instruments for one run."""
@@ -82,13 +73,14 @@ class Meter:
         """The servers that gave no status at the start or the end of a part."""
         self.own_pids: set[int] = set()
         """Daemons that the job has started, which would otherwise count as other programs."""
+        self.sliced = Figures()
+        """The speed of a sliced job's run."""
         self._case = case
         self._target = target
         self._strike = strike
         self._pids = lambda: [*pids(), *self.own_pids]
         self._parts: dict[Case, dict[str, _Used]] = defaultdict(dict)
         self._wholes: dict[Case, Timed] = {}
-        self._sliced: list[tuple[Case, str, Figures]] = []
         self._servers: list[usage.Server] = []
         self._server_mb: list[float] = []
         self._mount_mb = 0.0
@@ -111,7 +103,7 @@ class Meter:
         self._servers = usage.servers(target.server_pids(), target.statuses())
         pairs = list(zip(before, self._servers, strict=False))  # A resize changes their number.
         timed.seconds = timed.seconds or length_s
-        grown = [dict[str, float](late.since(early)) for early, late in pairs]
+        grown = [late.since(early) for early, late in pairs]
         used = _Used(timed, length_s, paused_s, mount_cpu_s, others * target.knows_processes, stolen, grown)
         self._parts[case or self._case][part] = used
         self.silent |= {server for server, pair in enumerate(pairs) if not all(one.status for one in pair)}
@@ -124,12 +116,12 @@ class Meter:
 
     def slice(self, operations: float, seconds: float) -> None:
         """Record the speed of a sliced job's run.  Sampling the costs would take longer than the run."""
-        figures = Figures(operations=operations, seconds=seconds, ops_per_s=per(operations, seconds))
-        self._sliced.append((self._case, "", figures))
+        self.sliced = Figures(operations=operations, seconds=seconds, ops_per_s=per(operations, seconds))
 
     def results(self) -> Iterator[tuple[Case, str, Figures]]:
         """Yield the figures of each case and part, those of a whole run before its parts."""
-        yield from self._sliced
+        if self.sliced.seconds is not None:
+            yield self._case, "", self.sliced
         for case, parts in self._parts.items():
             if "" not in parts:
                 counted = [used for used in parts.values() if used.timed.is_in_whole] or [*parts.values()]
@@ -142,8 +134,8 @@ class Meter:
         seconds = max(_SHORTEST_S, sum(used.timed.seconds for used in parts))
         latencies_ns = [ns for used in parts for ns in used.timed.latencies_ns]
         latency = own.latency_us or latency_of(latencies_ns)
-        longest_us = max(latency.max or 0, *[used.timed.longest_ns / 1000 for used in parts])
-        mount_cpu_s = sum(used.mount_cpu_s * used.share for used in parts)
+        mount_cpu_s = sum(used.mount_cpu_s for used in parts)
+        client_mb = max(self._mount_mb, *[used.timed.client_mb for used in parts])
         lengths = [used.length_s for used in parts]
         stolen = fmean([used.stolen for used in parts], lengths)
         foreign = min(1.0, fmean([used.others for used in parts], lengths) + stolen)
@@ -151,20 +143,25 @@ class Meter:
         cpu_s = _by_server(parts, "cpu_s")
         requests = _by_server(parts, "frames")
         busy = _IDLE_SHARE * max(requests, default=0.0)
-        each_us = [cpu * 1e6 / count for cpu, count in zip(cpu_s, requests, strict=True) if count > busy] or [0.0]
+        each_us = [cpu * 1e6 / count for cpu, count in zip(cpu_s, requests, strict=True) if count > busy]
         servers_bytes = sum(_by_server(parts, "wire_bytes"))
-        n, q = (self._target.servers.n, self._target.servers.q) if self._servers else (1, 1)
+        has_servers = bool(self._servers)
+        n, q = (self._target.servers.n, self._target.servers.q) if has_servers else (1, 1)
         is_counted = all(used.timed.counters is not None for used in parts)
         counts = {"wire_bytes": servers_bytes, "requests": sum(requests), "round_trips": sum(requests) / q}
 
-        def counted(*names: str) -> float | None:
-            total = sum((used.timed.counters or {}).get(name, 0) for used in parts for name in names)
-            return per(total, done) if is_counted else per(counts[names[0]], done) if names[0] in counts else None
+        def per_op(total: float, *, is_known: bool = True) -> float | None:
+            return per(total, done) if done and is_known else None
 
-        busiest_s = max(each_us) * 1e-6 * (counted("round_trips") or 0)
+        def counted(*names: str) -> float | None:
+            if not is_counted:
+                return per_op(counts.get(names[0], 0), is_known=has_servers and names[0] in counts)
+            return per_op(sum((used.timed.counters or {}).get(name, 0) for used in parts for name in names))
+
+        busiest_s = max(each_us, default=0.0) * 1e-6 * (counted("round_trips") or 0)
         capacities = {"busiest": per(n / q, busiest_s), "all": per(n * done, sum(cpu_s)), None: 0.0}
         # Both ends count the bytes between servers.
-        peer_bytes = max(0.0, per(servers_bytes, done) - (counted("wire_bytes") or 0)) / 2
+        peer_bytes = max(0.0, servers_bytes - done * (counted("wire_bytes") or 0)) / 2
         connections = sum(server.figure("connections") for server in self._servers)
         local_connections = sum(server.figure("local_connections") for server in self._servers)
         return Figures(
@@ -173,31 +170,27 @@ class Meter:
             ops_per_s=significant(own.ops_per_s or done / seconds),
             latency_us=latency,
             metric=own.metric,
-            server_cpu_us_per_request=OverServers(significant(median(each_us)), significant(max(each_us))),
-            server_cpu_us_per_op=per(sum(cpu_s) * 1e6, done),
-            busiest_server_cpu_us_per_op=per(max(cpu_s, default=0.0) * 1e6, done),
-            client_cpu_us_per_op=per((mount_cpu_s + sum(used.timed.client_cpu_s for used in parts)) * 1e6, done),
-            mount_cpu_us_per_op=per(mount_cpu_s * 1e6, done) or None,
+            server_cpu_us_per_request=OverServers(*_median_and_max(each_us)),
+            server_cpu_us_per_op=per_op(sum(cpu_s) * 1e6, is_known=has_servers),
+            busiest_server_cpu_us_per_op=per_op(max(cpu_s, default=0.0) * 1e6, is_known=has_servers),
+            client_cpu_us_per_op=per_op((mount_cpu_s + sum(used.timed.client_cpu_s for used in parts)) * 1e6),
+            mount_cpu_us_per_op=per_op(mount_cpu_s * 1e6) or None,
             wire_bytes_per_op=counted("wire_bytes"),
-            peer_bytes_per_op=significant(peer_bytes) if is_counted else None,
+            peer_bytes_per_op=per_op(peer_bytes, is_known=is_counted and has_servers),
             round_trips_per_op=counted("round_trips"),
             requests_per_op=counted("requests"),
             repairs_per_op=counted(*_REPAIRS),
             retries_per_op=counted("retries"),
-            fsyncs_per_op=per(sum(_by_server(parts, "fsyncs")), done),
+            fsyncs_per_op=per_op(sum(_by_server(parts, "fsyncs")), is_known=has_servers),
             unix_connections=per(local_connections, connections) if connections else None,
-            memory_mb=Memory(
-                significant(median(self._server_mb or [0])) or None,
-                significant(max(self._server_mb, default=0)) or None,
-                significant(max(self._mount_mb, *[used.timed.client_mb for used in parts])),
-            ),
+            memory_mb=Memory(*_median_and_max(self._server_mb), client_max=significant(client_mb) or None),
             projected_ops_per_s=(capacities[own.projected_from] or None) if seconds >= _COUNTABLE_S else None,
             foreign_cpu=significant(foreign),
             stolen_cpu=significant(stolen),
             disturbed=foreign > FOREIGN_MAX,
             paused_s=significant(sum(used.paused_s for used in parts)) if self._target.cell.prediction else None,
             struck_after_s=self._strike.struck_after_s,
-            stall_ms=None if self._strike.struck_after_s is None else significant(longest_us / 1000) or None,
+            stall_ms=None if self._strike.struck_after_s is None else per(latency.max or 0, 1000) or None,
             lies=self._strike.lies,
             block_lies=self._strike.block_lies,
             system_calls=own.system_calls,
@@ -205,9 +198,13 @@ class Meter:
         )
 
 
+def _median_and_max(values: Sequence[float]) -> tuple[float | None, float | None]:
+    return (significant(median(values)), significant(max(values))) if values else (None, None)
+
+
 def _by_server(parts: Sequence[_Used], name: str) -> list[float]:
     """Return the growth of a counter at each server, over some parts."""
-    each = [[grown.get(name, 0.0) * used.share for grown in used.by_server] for used in parts]
+    each = [[grown.get(name, 0.0) for grown in used.by_server] for used in parts]
     return [*map(sum, zip(*each, strict=False))]
 
 

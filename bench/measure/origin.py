@@ -2,10 +2,13 @@
 
 import os
 import platform
+import re
 import ssl
 import subprocess
 import sys
+import time
 from contextlib import suppress
+from dataclasses import replace
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Final
@@ -20,21 +23,29 @@ _LIBRARIES: Final = ("cryptography", "lmdb", "msgpack", "mypy", "pyfuse3", "trio
 
 
 def this_origin() -> Origin:
-    """Describe the running command.  Whoever writes its results fills in when it has finished."""
-    return Origin(command(), "", frozendict(machine()), frozendict(versions()))
-
-
-def machine() -> dict[str, Scalar]:
-    """Return the hardware and kernel details that are needed to compare results from different machines."""
-    return {
-        "processor": _row("/proc/cpuinfo", "model name"),
+    """Describe the running command, which has not finished yet."""
+    processor = _text("/proc/cpuinfo")
+    model = re.search(r"^model name\s*:(.*)", processor, re.MULTILINE)
+    machine: dict[str, Scalar] = {
+        "processor": model[1].strip() if model else "",
         "processors": os.cpu_count(),
-        "memory_mb": int(_row("/proc/meminfo", "MemTotal").split()[0] or 0) // 1024,
+        "memory_mb": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20,
         "kernel": platform.release(),
-        "virtual": "hypervisor" in _row("/proc/cpuinfo", "flags").split(),
+        "virtual": "hypervisor" in processor.split(),
         "idle_poll_ns": _text("/sys/module/haltpoll/parameters/guest_halt_poll_ns"),
         "may_trace": may_trace(),
     }
+    versions: dict[str, Scalar] = {"qunfs": qunfs.__version__, "python": platform.python_version()}
+    for library in _LIBRARIES:
+        with suppress(PackageNotFoundError):
+            versions[library] = version(library)
+    versions |= {"openssl": ssl.OPENSSL_VERSION, "compiled": native.active(), "commit": _commit()}
+    return Origin(quoted("qunfs", *sys.argv[1:]), "", frozendict(machine), frozendict(versions))
+
+
+def finished(origin: Origin) -> Origin:
+    """Return an origin with the present time, for the results so far."""
+    return replace(origin, finished=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()))
 
 
 def how_to_compile() -> str:
@@ -55,21 +66,6 @@ def warn_if_uncompiled() -> None:
         print(f"note: qunfs ran uncompiled, which is slower; to compile it, {how_to_compile()}", file=sys.stderr)
 
 
-def versions() -> dict[str, Scalar]:
-    """Return the versions of qunfs, Python and performance-critical libraries, the build type and the git commit."""
-    known: dict[str, Scalar] = {"qunfs": qunfs.__version__, "python": platform.python_version()}
-    for library in _LIBRARIES:
-        with suppress(PackageNotFoundError):
-            known[library] = version(library)
-
-    return {**known, "openssl": ssl.OPENSSL_VERSION, "compiled": native.active(), "commit": _commit()}
-
-
-def command() -> str:
-    """Return the current command line, quoted for a shell."""
-    return quoted("qunfs", *sys.argv[1:])
-
-
 def _commit() -> str:
     """Return the checkout's git commit, with "+" appended if files are modified, or "" outside a checkout."""
     # An installed copy may lie inside another project's checkout, whose commit git would report.
@@ -81,15 +77,6 @@ def _commit() -> str:
             capture_output=True, text=True, check=False, timeout=10.0,
         )  # fmt: skip
         return process.stdout.strip()
-    return ""
-
-
-def _row(path: str, name: str) -> str:
-    """Return the value of the first ``name: value`` line in a file, or "" if there is none."""
-    for row in _text(path).splitlines():
-        key, colon, value = row.partition(":")
-        if colon and key.strip() == name:
-            return value.strip()
     return ""
 
 

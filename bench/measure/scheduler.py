@@ -10,7 +10,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, Protocol
 
@@ -21,7 +21,7 @@ from qunfs.bench.cells.target import Access, FaultHadNoEffect, Strike, Target
 from qunfs.bench.measure import usage
 from qunfs.bench.measure.job import Job, Run, RunLeftOut
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.rows import FOREIGN_MAX, Cell, Fault, Kind, Origin, Row, significant
+from qunfs.bench.rows import FOREIGN_MAX, Cell, Fault, Figures, Kind, Origin, Row, significant
 from qunfs.protocol.model.errors import LocalError
 
 SLICES_MIN: Final = 5
@@ -194,24 +194,21 @@ class Scheduler:
         with target.faulted(strikes_during=job.shows_stall) as strike:
             meter = Meter(job.case, target, strike, pids, self.view.progress)
             run(meter)
-        rows = self._rows(meter, target, round_)
+        cell, facts = target.found(meter.silent)
+        rows = [
+            Row(origin=self.origin, case=case, cell=cell, facts=facts, round=round_, part=part, figures=figures)
+            for case, part, figures in meter.results()
+        ]
         timed_s = sum(row.figures.seconds or 0 for row in rows if not row.part)
         if (strike.struck_after_s or 0) > timed_s / 2:
             raise FaultHadNoEffect("the fault struck in the second half of the run")
         return rows
 
-    def _rows(self, meter: Meter, target: Target, round_: int) -> list[Row]:
-        cell, facts = target.found(meter.silent)
-        return [
-            Row(origin=self.origin, case=case, cell=cell, facts=facts, round=round_, part=part, figures=figures)
-            for case, part, figures in meter.results()
-        ]
-
     def _slices(self, one: _Pass, pool: Pool) -> None:
         planned_s = self.plan.slices_s * len(one.cells)
         seconds = planned_s and planned_s * self._slices_s() / self._slices_left_s
         what = f"time slices, {one.cells[-1].fault}"
-        slices: list[tuple[Target, Meter, int]] = []
+        slices: list[tuple[Job, Target, Figures, int]] = []
         with _blamed_on(what), ExitStack() as stack:
             end = time.monotonic() + seconds
             # Each cluster is struck once, however many cells and jobs share it.
@@ -229,15 +226,15 @@ class Scheduler:
                 for job, target, run in self._order.sample(started, len(started)):
                     meter = Meter(job.case, target, Strike(), pool.pids, self.view.progress)
                     run(meter)
-                    slices += [(target, meter, round_)] * (number >= 0)
+                    slices += [(job, target, meter.sliced, round_)] * (number >= 0)
             foreign = significant(sum(usage.Machine(pool.pids()).lost_since(before)))
             found = {target: target.found(_silent(target)) for _, target, _ in started}
-        for target, meter, round_ in slices:
-            for case, _, figures in meter.results():
-                cell, facts = found[target]
-                noted = structs.replace(figures, foreign_cpu=foreign, disturbed=foreign > FOREIGN_MAX)
-                row = Row(origin=self.origin, case=case, cell=cell, facts=facts, round=round_, figures=noted)
-                self.rows.append(replace(row, is_slice=True))
+        for job, target, figures, at in slices:
+            cell, facts = found[target]
+            noted = structs.replace(figures, foreign_cpu=foreign, disturbed=foreign > FOREIGN_MAX)
+            self.rows.append(
+                Row(origin=self.origin, case=job.case, cell=cell, facts=facts, round=at, is_slice=True, figures=noted)
+            )
         self._slices_left_s -= planned_s
         self.on_round()
 

@@ -29,7 +29,10 @@ HEALTHY: Final = "share_of_healthy"
 _GROUPS: Final = 5
 _STRAY_CALLS: Final = 20
 """Reads and writes by which even a tiny job varies, as when a pipe delivers its bytes in other pieces."""
-_STRAY_CPU_US: Final = 50_000
+_TELLING_CALLS: Final = 1000
+"""Fewer reads and writes may be only those of the programs' starts."""
+_EXACT: Final = 1.01
+_STRAY_CPU_S: Final = 0.05
 _SLOWDOWN_MIN: Final = 1.5
 """A command whose healthy runs differ by this factor does not run for a set time."""
 
@@ -319,7 +322,7 @@ def _compare(lines: Sequence[Line]) -> None:
         for line in family:
             line.is_sliced = is_sliced or not line.runs
             line.value = _value(line)
-    for same in grouped(lines, lambda line: (line.case, line.cell.mounts)).values():
+    for same in grouped(lines, lambda line: (line.case, line.cell.mounts, line.unit)).values():
         why_not = _why_seconds_tell_nothing(same)
         for line in same:
             line.why_no_share = why_not
@@ -363,32 +366,57 @@ def _why_seconds_tell_nothing(lines: Sequence[Line]) -> str:
     A command that runs for a set time does less work where it is slower.  A build does the same work everywhere, even
     if no level slows it down.
     """
-    if lines[0].case.workload != COMMAND or all(line.figures.metric for line in lines):
+    if lines[0].case.workload != COMMAND or lines[0].figures.metric:
         return ""
     plain = [line.plain for line in lines if line.plain and line.plain.cell.mounts == line.cell.mounts]
-    rows = [row for line in (*lines, *plain) for row in line.runs]
-    calls = [row.figures.system_calls for row in rows if row.figures.system_calls is not None]
-    if calls and len(calls) == len(rows):
-        if max(calls) > (1 + SPREAD_MAX) * min(calls) + _STRAY_CALLS:
-            work = f"its runs made from {min(calls):,.0f} to {max(calls):,.0f} reads and writes"
-        elif any(_has_waited_instead(line, line.plain) for line in lines if line.plain):
-            work = "in the same time, it used far less processor time than in a plain directory"
-        else:
-            return ""
-        return f"the command may run for a fixed time: {work}. Compare a figure that it prints, with --metric"
-    # Without the count, unlike times rule out a set time, but like times show nothing.  A stall can prolong any run.
-    seconds = [line.figures.seconds or 0 for line in (*lines, *plain) if line.cell.fault is Fault.HEALTHY]
-    if max(seconds, default=0) >= _SLOWDOWN_MIN * min(seconds, default=0):
+    # A stall can prolong any run.
+    healthy = [line for line in (*lines, *plain) if line.cell.fault is Fault.HEALTHY]
+    seconds = [line.figures.seconds or 0 for line in healthy]
+    shortest_s, longest_s = min(seconds, default=0), max(seconds, default=0)
+    calls = _calls([*lines, *plain])
+    if not calls:  # Unlike times rule out a set time, but like times show nothing.
+        unknown = "these results do not show whether the command runs for a fixed time. Measure again, or use --metric"
+        return unknown if longest_s < _SLOWDOWN_MIN * shortest_s else ""
+    # Another file system has another block size, so the same bytes take another number of calls.  But a command that
+    # works until its time is up does not make the very same number in all runs on qunfs.
+    ours = _calls([line for line in lines if line.cell.b is not None])
+    is_exact = len(ours) > 1 and max(ours) <= _EXACT * min(ours)
+    is_counted = min(calls) >= _TELLING_CALLS
+    if max(calls) > (1 + SPREAD_MAX) * min(calls) + _STRAY_CALLS and not is_exact:
+        work = f"its runs made from {min(calls):,.0f} to {max(calls):,.0f} reads and writes"
+    elif any(_has_waited_instead(line, line.plain) for line in lines if line.plain and line.plain in plain):
+        work = "in the same time, it used far less processor time than in a plain directory"
+    elif not is_counted and _only_waits(healthy, shortest_s, longest_s):
+        work = "it hardly reads, writes or computes, and takes the same time everywhere"
+    else:
         return ""
-    return "these results do not show whether the command runs for a fixed time. Measure again, or use --metric"
+    return f"the command may run for a fixed time: {work}. Compare a figure that it prints, with --metric"
+
+
+def _calls(lines: Sequence[Line]) -> list[float]:
+    """Return the reads and writes of each run, or nothing unless all were counted."""
+    calls = [row.figures.system_calls for line in lines for row in line.runs]
+    return [] if None in calls else [count or 0 for count in calls]
+
+
+def _cpu_s(line: Line) -> tuple[float, float]:
+    """Return the processor time of a user's command, and that of its mounts."""
+    mount_s = (line.figures.mount_cpu_us_per_op or 0) / 1e6
+    return (line.figures.client_cpu_us_per_op or 0) / 1e6 - mount_s, mount_s
 
 
 def _has_waited_instead(line: Line, plain: Line) -> bool:
     """Return whether a command did less on a mount in the same time.  This shows work such as stat and mkdir too."""
-    ours, theirs = line.figures, plain.figures
-    own_us = (ours.client_cpu_us_per_op or 0) - (ours.mount_cpu_us_per_op or 0)
-    is_as_long = (ours.seconds or 0) < _SLOWDOWN_MIN * (theirs.seconds or 0)
-    return is_as_long and (theirs.client_cpu_us_per_op or 0) > 2 * own_us + _STRAY_CPU_US
+    is_as_long = (line.figures.seconds or 0) < _SLOWDOWN_MIN * (plain.figures.seconds or 0)
+    return is_as_long and _cpu_s(plain)[0] > 2 * _cpu_s(line)[0] + _STRAY_CPU_S
+
+
+def _only_waits(lines: Sequence[Line], shortest_s: float, longest_s: float) -> bool:
+    """Return whether a command sleeps, perhaps beside a process that it then kills, whose work nothing counts."""
+    used = [_cpu_s(line) for line in lines if line.cell.b is not None]
+    added_s = max([SPREAD_MAX * shortest_s, *(mount_s / 2 for _, mount_s in used)])
+    is_idle = all(own_s < mount_s + _STRAY_CPU_S for own_s, mount_s in used)
+    return len(lines) > 1 and is_idle and longest_s - shortest_s < added_s
 
 
 def _why_no_share(line: Line, first: Line | None) -> str:

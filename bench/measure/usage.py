@@ -3,7 +3,6 @@
 import os
 import resource
 import time
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -88,13 +87,13 @@ class Server:
         value = self.status.get(name)
         return float(value) if isinstance(value, int | float) else 0.0
 
-    def since(self, earlier: Server) -> Counter[str]:
+    def since(self, earlier: Server) -> dict[str, float]:
         """Return the growth of the counters, without the request for the earlier status."""
-        grown: Any = Counter({name: self.figure(name) - earlier.figure(name) for name in _COUNTERS if earlier.status})
+        grown = {name: self.figure(name) - earlier.figure(name) if earlier.status else 0.0 for name in _COUNTERS}
         grown["frames"] -= 1
         # A server's own figure omits its block server, and the kernel's is known only on this machine.
         grown["cpu_s"] = max(grown["cpu_s"], self.processes.since(earlier.processes))
-        return +grown  # type: ignore[no-any-return]
+        return {name: growth for name, growth in grown.items() if growth > 0}
 
 
 def servers(pids: Sequence[int], statuses: Sequence[Mapping[str, Any] | None]) -> list[Server]:

@@ -58,7 +58,7 @@ _COMPUTED: Final = {
 _NO_SETTINGS: Final = {"label", "transactions_per_s", "checked"}
 """Fields that earlier releases wrote only into records, although they do not decide the work."""
 _OF_CLOCKED_RUNS: Final = ("seconds", "ops_per_s", "foreign_cpu", "paused_s")
-_REMEDY: Final = "measure again, or remove the file"
+_REMEDY: Final = "correct the file, or measure again"
 
 
 def document(workload: str, lines: Sequence[Line], missed: Sequence[str] = (), **more: object) -> Json:
@@ -217,7 +217,7 @@ class Results:
             origin = Origin(head.command, head.finished, frozendict(head.machine), frozendict(head.versions), str(path))
             # Beside ``levels``, earlier releases had the paper's benchmarks in ``results``, with rounds of their own.
             for index, some in enumerate(filter(None, (head.levels, head.results))):
-                if keys := {repr((head.machine, head.versions, record)) for record in some} - seen:
+                if keys := {json.dumps([head.machine, head.versions, one], sort_keys=True) for one in some} - seen:
                     seen |= keys
                     own = replace(origin, file=f"{path}, results") if index else origin
                     rows += (row for record in some for row in _rows(own, record))
@@ -279,7 +279,7 @@ def load(path: Path) -> Json | None:
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}") from error
     except ValueError as error:
-        raise LocalError(f"{path}: not JSON, perhaps truncated; {_REMEDY}") from error
+        raise LocalError(f"{path}: not JSON ({error}); {_REMEDY}") from error
     if not isinstance(parsed, dict) or (parsed.get("schema") != SCHEMA and "schema_version" not in parsed):
         return None
     if (schema := (parsed.get("schema"), parsed.get("schema_version"))) != (SCHEMA, SCHEMA_VERSION):

@@ -45,13 +45,13 @@ def test_a_whole_is_the_sum_of_the_parts_that_count(target):
     assert meter.silent == {1}
 
 
-def test_a_sample_bears_only_its_share_of_the_work(target):
-    meter = meter_of(target)
-    with meter.timed() as timed:
-        timed.operations, timed.seconds, timed.is_sample = 10, 1, True
-        target.clocks.seconds += 4
-        target.frames += 80
-    assert [one.requests_per_op for *_, one in meter.results()] == [2]
+def test_what_was_not_measured_is_no_zero(target, tmp_path):
+    for place, operations in ((FakeTarget(tmp_path), 10), (target, 0)):
+        meter = meter_of(place)
+        with meter.timed() as timed:
+            timed.operations = operations
+        ((*_, one),) = meter.results()
+        assert {one.round_trips_per_op, one.server_cpu_us_per_op, one.fsyncs_per_op, one.wire_bytes_per_op} == {None}
 
 
 def test_percentiles_are_those_of_the_nearest_rank():

@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.bench.measure.summary import FIRST_LEVEL, HEALTHY, summarize
 from qunfs.bench.rows import Cell, Facts, Figures, Kind, Latency
-from tests.support.bench_rows import COUNTER, DRIFT, PLAIN, POSTMARK, level, origin, rows, shares, sliced, timed
+from tests.support.bench_rows import COUNTER, DRIFT, JOB, PLAIN, POSTMARK, level, origin, rows, shares, sliced, timed
 
 
 def test_a_line_has_the_medians_and_any_flag():
@@ -156,7 +156,8 @@ def test_a_fault_keeps_its_share_if_its_longer_run_was_left_out():
     [
         ((1000, 1000, 1010), (10, 11, 14), 0.786),
         ((1000, 1000, 1000), (10, 10, 10), 1),
-        ((90000, 1000, 1000), (2, 2, 2), None),
+        ((90000, 1000, 1050), (2, 2, 2), None),
+        ((90000, 1000, 1000), (10, 11, 14), 0.786),
         ((1000, 1000, 700), (1, 2, 4), None),
         ((None, None, None), (10, 11, 14), None),
         ((None, None, None), (1, 2, 4), 0.5),
@@ -198,4 +199,22 @@ def test_a_command_without_reads_and_writes_shows_a_fixed_time_by_its_processor_
         for cell, used_us in ((PLAIN, 2e6), (level(0), cpu_us), (level(1), cpu_us))
         for row in timed(cell, 2)
     ]
+    assert (FIRST_LEVEL in summarize(made)[1].shares) == has_share
+
+
+@pytest.mark.parametrize(
+    ("seconds", "own_s", "mount_s", "has_share"),
+    [
+        pytest.param((2, 2.03, 2.05), 0.004, 0.02, False, id="sleeps"),
+        pytest.param((2, 2.2, 2.5), 0.004, 1.5, False, id="kills its worker"),
+        pytest.param((2, 2.03, 2.05), 1.9, 0.1, True, id="computes"),
+        pytest.param((0.1, 2, 2.05), 0.05, 1.5, True, id="creates so many files"),
+    ],
+)
+def test_a_command_that_only_waits_gets_no_speed(seconds, own_s, mount_s, has_share):
+    made = []
+    for cell, length_s in zip((PLAIN, level(0), level(1)), seconds, strict=True):
+        mount_us = 0 if cell is PLAIN else mount_s * 1e6
+        used = {"client_cpu_us_per_op": own_s * 1e6 + mount_us, "mount_cpu_us_per_op": mount_us}
+        made += rows(cell, Figures(seconds=length_s, system_calls=30, **used), case=JOB)
     assert (FIRST_LEVEL in summarize(made)[1].shares) == has_share

@@ -86,8 +86,8 @@ def test_earlier_results_open_and_keep_their_shares(path):
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_an_editors_encoding_is_read_and_a_copy_counts_once(tmp_path, encoding):
-    text = json_format.as_text(written(sliced()))
-    for name in ("a", "copy"):
+    for name in ("a", "sorted"):
+        text = json.dumps(written(sliced()), indent=1, sort_keys=name == "sorted")
         (tmp_path / f"{name}.json").write_text(text, encoding, newline="\r\n")
     assert shares(json_format.read([tmp_path], pytest.fail).rows) == [1, 0.5, 0.4]
 
