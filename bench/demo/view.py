@@ -3,8 +3,8 @@
 import textwrap
 import time
 from collections.abc import Mapping, Sequence
-from types import TracebackType
-from typing import Any, Final, Self
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final
 
 from rich.console import Console, Group
 from rich.live import Live
@@ -24,7 +24,7 @@ MARKS: Final = {
 
 
 class DemoDisplay:
-    """The demo's live progress display.  As a context manager, it restores the terminal however the run ends."""
+    """The demo's live progress display."""
 
     def __init__(self, console: Console, b: int) -> None:
         self._console = console
@@ -39,20 +39,13 @@ class DemoDisplay:
         self._events: list[Text] = []
         self._servers = Text()
         self._waiting: list[Text] = []
-        self._live = Live(get_renderable=self._render, console=console, refresh_per_second=5, transient=False)
         self._began = 0.0
 
-    def __enter__(self) -> Self:
+    def shown(self) -> AbstractContextManager[object]:
+        """Begin the stages.  The context manager restores the terminal however they end."""
         self._began = time.monotonic()
-        if self._console.is_terminal:
-            self._live.start()
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if self._console.is_terminal:
-            self._live.stop()
+        live = Live(get_renderable=self._render, console=self._console, refresh_per_second=5)
+        return live if self._console.is_terminal else nullcontext()
 
     def step(self, text: str) -> None:
         """Print the current setup or teardown step."""

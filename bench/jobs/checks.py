@@ -3,8 +3,18 @@
 import math
 import os
 from pathlib import Path
+from typing import Annotated
 
+from msgspec import Meta
+
+from qunfs.bench.cells.target import Target
+from qunfs.bench.rows import Kind
 from qunfs.protocol.model.errors import LocalError
+
+# ``compare --job`` refuses a value that is outside the range of its field's type.
+Count = Annotated[int, Meta(ge=1, le=10**9)]
+Natural = Annotated[int, Meta(ge=0, le=10**9)]
+Amount = Annotated[float, Meta(ge=0, le=10**9)]
 
 
 def counts_in(text: str, field: str, most: int) -> list[int]:
@@ -18,6 +28,12 @@ def require_times(seconds: float, warm_up: float) -> None:
     """Raise LocalError unless these are lengths of a run and its warm-up."""
     if not (0 < seconds < math.inf and 0 <= warm_up < math.inf):
         raise LocalError("give seconds above 0, and a warm_up of 0 or more")
+
+
+def require_replicated(target: Target) -> None:
+    """Raise LocalError if the contents are local.  Those of a user's cluster are known only once it is in use."""
+    if target.cell.kind is Kind.QUNFS and not target.system.cluster.replicates_contents:
+        raise LocalError("this job needs replicated contents")
 
 
 def require_names(directory: Path, created: int) -> None:

@@ -4,18 +4,19 @@ import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Annotated, ClassVar, Final
+
+from msgspec import Meta
 
 from qunfs.bench.cells.target import Needs, Target
-from qunfs.bench.jobs.suitability import require_one_mount, require_replicated
+from qunfs.bench.jobs.checks import require_replicated
 from qunfs.bench.measure.job import Job
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.rows import FUSE, Case, Kind
+from qunfs.bench.rows import FUSE, Case, Cell, Kind
 from qunfs.bench.system import scratch_name
 from qunfs.protocol.model.errors import LocalError
 
 MIB: Final = 1 << 20
-_MIB_MAX: Final = 1024
 _PASSES: Final = 8
 """Number of times that the file is read from the page cache.  A single read is too short to time."""
 
@@ -25,7 +26,8 @@ class LargeFile(Job):
     """Write and sync a large file, read it on new mounts, and read it again.  One operation is 1 MiB."""
 
     contents: ClassVar[str] = "replicated"
-    file_mib: int = 64
+    file_mib: Annotated[int, Meta(ge=1, le=1024)] = 64
+    """The file is held in memory too."""
 
     @property
     def case(self) -> Case:
@@ -36,12 +38,10 @@ class LargeFile(Job):
     def needs(self) -> Needs:
         return Needs(is_used_up=True)  # A run must not inherit the garbage blocks of earlier ones.
 
-    def check(self) -> None:
-        if not 1 <= self.file_mib <= _MIB_MAX:
-            raise LocalError(f"file_mib: give a number from 1 to {_MIB_MAX}, since the file is held in memory")
+    def suits(self, cell: Cell) -> bool:
+        return super().suits(cell) and cell.mounts == 1
 
     def run(self, target: Target, meter: Meter) -> None:
-        require_one_mount(target)
         require_replicated(target)
         name = scratch_name()
         pieces = [os.urandom(MIB) for _ in range(self.file_mib)]  # Equal blocks would be stored only once.

@@ -25,9 +25,13 @@ _SYNTAX: Final = re.compile(r"\\[a-zA-Z]|\[[^]]*]|\{[\d,]*}|\(\?(P<\w+>|\w*:?)|[
 _BEFORE_GROUP: Final = re.compile(r"(\\.|\[[^]]*]|\(\?(?!P<)|[^(])*")
 _RATE: Final = r"((/ ?|per[ _])[mnu]?s(ec|econd)?|\b(iops|[qrt]ps|bw|bandwidth|throughput))\b"
 _TIME: Final = r"(\b|_)([mnu]?s|[mnu]?secs?|[a-z]*seconds|time|latency|[cs]?lat)\b"
-_PERIOD: Final = r"\b(in|within|during|over|after|for|per|each|every|\d+)\b"
-"""Matches the words with which a time may be that of a count, as in "files in 5 seconds"."""
-_UNWANTED: Final = r"err|fail|retr|stall|miss|drop|lost|timeout"
+_TIMED: Final = r"(^|(\b|_)(time|latency|[cs]?lat|elapsed|p\d+))[ _]?([mnu]?s|[mnu]?secs?|[a-z]*seconds)?$"
+"""Matches the words that name a time before its number.  A unit after another word may mean a rate, as in "ops_s"."""
+_PERIOD: Final = r"\b(in|within|during|over|after|for|per|each|every|at|a|this|\d+)\b"
+"""Matches the words with which a time may be that of a count, as in "files in this time"."""
+_WILDCARD: Final = re.compile(r"(?<!\\)(\.|\\[wSD]|\[\^[^]]*])[*+]\??")
+"""Matches what may stand for further words between the number and the pattern's own."""
+_UNWANTED: Final = r"err|fail|retr|stall|miss|drop|lost|timeout|abort|conflict|reject|refus|fault"
 """Matches the events of which more in a second may be worse."""
 _NUMERAL: Final = re.compile(
     r"(?:(?<![\w.])\.|(?:\b\d{1,3}[^\S\t\n\r](?=\d{3}(?!\d)))*)"
@@ -62,7 +66,7 @@ class MetricReader:
             raise LocalError("--metric needs one pair of parentheses, around the number, as in 'ops/s: ([0-9.]+)'")
         before = next(_BEFORE_GROUP.finditer(pattern))[0]
         rest = pattern.removeprefix(before)
-        kind = kind or _kind(_words(before).lower(), _words(rest).lower())
+        kind = kind or _kind(before, rest.partition(")")[2])
         if kind is None:
             raise LocalError("--metric does not show whether more is better: add --metric-is rate or --metric-is time")
         self._name = _words(pattern) or "metric"
@@ -132,11 +136,13 @@ def _words(pattern: str) -> str:
 
 
 def _kind(before: str, after: str) -> str | None:
-    """Return "rate" or "time" if the words before and after the number leave no doubt."""
-    after = "" if after in ("k", "m", "g") else after
+    """Return "rate" or "time" if the pattern before and after the number leaves no doubt."""
+    before, after = (_words(_WILDCARD.sub(" x ", part)).lower() for part in (before, after))
+    after = "" if after in ("k", "m", "g", "x") else after
     rest, rates = re.subn(_RATE, "", f"{before} {after}")  # Without this, the "s" of "ops/s" would look like a time.
     if rates:
         is_next = re.match(rf"\w* ?{_RATE}", after) if after else re.search(f"{_RATE}$", before)
         return "rate" if is_next and not re.search(f"{_TIME}|{_UNWANTED}", rest) else None
-    is_next = re.match(_TIME, after) if after else re.search(f"{_TIME}$", before)
-    return "time" if is_next and (after or not re.search(_PERIOD, before)) else None
+    if after:
+        return "time" if re.fullmatch(rf"{_TIME}(/\w+| per \w+| elapsed| total| x)?", after) else None
+    return "time" if before and re.search(_TIMED, before) and not re.search(_PERIOD, before.replace("_", " ")) else None

@@ -83,7 +83,7 @@ class PostMark(Job):
                     timed = transactions.enter_context(meter.timed(case=case))
                 if progress.phase in (Phase.DELETION, Phase.REPORT):
                     transactions.close()
-                done = "" if progress.share is None else f" {progress.share:.0%}"
+                done = f" {max(0, progress.tenths - 1) / 10:.0%}" if progress.phase is Phase.TRANSACTIONS else ""
                 meter.progress(f"{progress.phase}{done}, {progress.seconds:.0f} s")
 
             # Watching would slow a local file system down, and its times are real ones.

@@ -5,43 +5,35 @@ output arrives, and its four operation counts are checked.  With the default see
 of files and transactions.
 """
 
-import contextlib
-import math
 import os
 import re
 import select
 import shutil
-import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import astuple, dataclass
 from enum import StrEnum
+from itertools import pairwise
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 from typing import Final
 
+from qunfs.bench.jobs import children
 from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.protocol.model.errors import LocalError
 
-FILES: Final = 5000
-TRANSACTIONS: Final = 20000
 TRANSACTIONS_MIN: Final = 10
 """Minimum number of transactions.  With fewer, PostMark divides by zero when it prints its progress dots."""
 COUNT_MAX: Final = 2**31 - 1
 """Maximum number of files or transactions.  PostMark would silently misread a larger number."""
-
-FILE_BYTES: Final = 5250
-TRANSACTION_BYTES: Final = 6500
-"""Average bytes of I/O per created file and per transaction, used to estimate progress between PostMark's dots."""
-
-END_SECONDS_MAX: Final = 1.0
-"""Time to wait for a killed program.  If it is blocked in FUSE, it survives until the reply or the unmount."""
 
 SHORTEST_S: Final = 0.001
 """Lower bound for a phase's duration.  A tiny run's output arrives all at once, so its phases seem to take no time."""
 
 STEP_SECONDS: Final = 0.2
 """Longest wait for output between two progress reports."""
-TENTHS: Final = 10
 
+_ERROR: Final = re.compile(r"(Error:.*)\n")
 _UNITS: Final = {"bytes": 1, "kilobytes": 1 << 10, "megabytes": 1 << 20}
 
 
@@ -83,8 +75,6 @@ class Progress:
 
     phase: Phase
     tenths: int
-    share: float | None
-    """Completed fraction of the phase, from 0 to 1, or None if the phase's progress cannot be estimated."""
     seconds: float
     """Time since the phase began."""
 
@@ -100,11 +90,6 @@ class Result:
     transactions_s: float
     deletion_s: float
     errors: tuple[str, ...]
-
-    @property
-    def transactions_per_s(self) -> float:
-        """Throughput of the transaction phase, by our clock instead of PostMark's."""
-        return self.transactions / max(self.transactions_s, SHORTEST_S)
 
     def complaints(self, expected: Counts) -> list[str]:
         """Return messages about PostMark's errors and unexpected counts, or an empty list if the run was correct."""
@@ -126,29 +111,24 @@ class PostmarkOutputParser:
 
     def __init__(self, now: float) -> None:
         self.phase = Phase.START
-        self.tenths = 0
         self.began = {Phase.START: now}
         self.errors: list[str] = []
         self.text = ""
-        self._unread = ""
+        """The output without the errors, which can appear in the middle of the progress dots."""
 
     def feed(self, text: str, now: float) -> None:
         """Parse more output, which arrived at time ``now``."""
-        self._unread += text
-        # Extract error lines first, because they can appear in the middle of the progress dots.
-        while match := re.search(r"Error:[^\n]*\n", self._unread):
-            self.errors.append(match[0].strip())
-            self._unread = self._unread[: match.start()] + self._unread[match.end() :]
-        # An error line that is still incomplete stays unread.
-        before, prefix, rest = self._unread.partition("Error:")
-        self.text += before
-        self._unread = prefix + rest
+        self.errors += _ERROR.findall(self.text + text)
+        self.text = _ERROR.sub("", self.text + text)
         for phase, mark in MARKS:
             if phase not in self.began and mark in self.text:
                 self.phase = phase
                 self.began[phase] = now
+
+    def progress(self, now: float) -> Progress:
+        """Return how far the run has come."""
         dots = re.search(r"Performing transactions(\.*)", self.text)
-        self.tenths = len(dots[1]) if dots else 0
+        return Progress(self.phase, len(dots[1]) if dots else 0, now - self.began[self.phase])
 
     def counts(self) -> Counts:
         """Return the four counts from the final report.  Raises LocalError if PostMark stopped without one."""
@@ -175,10 +155,6 @@ class PostmarkOutputParser:
         rounding = 2**-24 * sum(astuple(self.counts()))
         return (float(found[1]) - 0.01) * _UNITS[found[2]] * (1 - rounding) if found else 0.0
 
-    def seconds(self, phase: Phase, following: Phase) -> float:
-        """Return the time from the start of ``phase`` to the start of ``following``."""
-        return self.began[following] - self.began[phase]
-
 
 def find_program() -> str:
     """Return the path of the postmark executable.  Raises LocalError if it is not installed."""
@@ -199,9 +175,9 @@ def require_size(files: int, transactions: int) -> None:
 def run(
     directory: Path,
     scratch: Path,
-    files: int = FILES,
-    transactions: int = TRANSACTIONS,
-    on_progress: Callable[[Progress], None] | None = None,
+    files: int,
+    transactions: int,
+    on_progress: Callable[[Progress], None] = lambda _: None,
     settings: Sequence[str] = (),
     clocks: Clocks = REAL_TIME,
 ) -> Result:
@@ -213,116 +189,31 @@ def run(
     PostMark is killed if the caller is interrupted.  Raises LocalError if PostMark is not installed or stops early.
     """
     require_size(files, transactions)
-    program = find_program()
     configuration = scratch.absolute() / "postmark.conf"
     lines = (f"set number {files}", f"set transactions {transactions}", *settings, "run", "quit")
     configuration.write_text("".join(f"{line}\n" for line in lines), "utf-8")
     transcript = PostmarkOutputParser(clocks.now())
-    with clocks.on_client_core():
-        child = subprocess.Popen(
-            [program, str(configuration)],
-            cwd=directory,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-    try:
-        with _io_counters(child.pid) as counters:
-            moved = _follow(child, counters, transcript, files, transactions, on_progress, clocks)
-        child.wait()
-    finally:
-        if child.poll() is None:
-            child.kill()
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                child.wait(END_SECONDS_MAX)
-        if child.stdout is not None:
-            child.stdout.close()
+    with ExitStack() as stack:
+        with clocks.on_client_core():
+            program = children.running([find_program(), str(configuration)], cwd=directory, stdout=PIPE, stderr=STDOUT)
+            child = stack.enter_context(program)
+        assert child.stdout is not None
+        while True:
+            if select.select([child.stdout], [], [], STEP_SECONDS)[0]:
+                if not (data := os.read(child.stdout.fileno(), 65536)):
+                    break
+                transcript.feed(data.decode(errors="replace"), clocks.now())
+            on_progress(transcript.progress(clocks.now()))
+        children.wait_for_end(child)
+        moved = children.reap(child)
     counts = transcript.counts()
     # PostMark ignores the results of its reads and writes, so only the kernel's counts show that some failed.
-    for verb, counter in (("written", "wchar"), ("read", "rchar")):
-        done = moved.get(counter, math.inf)
-        claimed = transcript.claimed(verb)
-        if done < claimed:
+    for verb, done in (("written", moved["wchar"]), ("read", moved["rchar"])):
+        if moved and done < (claimed := transcript.claimed(verb)):
             transcript.errors.append(
                 f"only {done:,} of {claimed:,.0f} bytes were {verb} in {directory}; check its free space and quota"
             )
-    return Result(
-        files,
-        transactions,
-        counts,
-        transcript.seconds(Phase.CREATION, Phase.TRANSACTIONS),
-        transcript.seconds(Phase.TRANSACTIONS, Phase.DELETION),
-        transcript.seconds(Phase.DELETION, Phase.REPORT),
-        tuple(transcript.errors),
+    creation_s, transactions_s, deletion_s = (
+        transcript.began[late] - transcript.began[early] for (early, _), (late, _) in pairwise(MARKS)
     )
-
-
-def _follow(
-    child: subprocess.Popen[bytes],
-    counters: Callable[[], dict[str, int]],
-    transcript: PostmarkOutputParser,
-    files: int,
-    transactions: int,
-    on_progress: Callable[[Progress], None] | None,
-    clocks: Clocks,
-) -> dict[str, int]:
-    """Feed PostMark's output to ``transcript`` and report progress until it ends.  Return its final I/O counters."""
-    assert child.stdout is not None
-    output = child.stdout.fileno()
-    # ``mark`` is the latest progress that PostMark has printed, as (phase, number of dots).  Progress beyond that point
-    # is estimated from the bytes of I/O since then.
-    mark = (Phase.START, 0)
-    moved_at_mark = 0
-    while True:
-        if select.select([output], [], [], STEP_SECONDS)[0]:
-            data = os.read(output, 65536)
-            if not data:
-                return counters()
-            transcript.feed(data.decode(errors="replace"), clocks.now())
-        moved = sum(count for name, count in counters().items() if name in ("rchar", "wchar"))
-        if (transcript.phase, transcript.tenths) != mark:
-            mark = (transcript.phase, transcript.tenths)
-            moved_at_mark = moved
-        if on_progress is not None:
-            share = _share(transcript, moved - moved_at_mark, files, transactions)
-            seconds = clocks.now() - transcript.began[transcript.phase]
-            on_progress(Progress(transcript.phase, transcript.tenths, share, seconds))
-
-
-def _share(transcript: PostmarkOutputParser, moved: int, files: int, transactions: int) -> float | None:
-    """Estimate the completed fraction of PostMark's current phase.
-
-    ``moved`` is the bytes of I/O that PostMark has done since it last printed a phase heading or a progress dot.
-    """
-    if transcript.phase is Phase.CREATION:
-        return min(1.0, moved / (files * FILE_BYTES))
-    if transcript.phase is Phase.TRANSACTIONS:
-        since = min(1.0, moved / (transactions / TENTHS * TRANSACTION_BYTES))
-        # PostMark prints a progress dot at the start of each tenth of the transactions, not at its end.
-        return max(0.0, min(1.0, (transcript.tenths - 1 + since) / TENTHS))
-    return None
-
-
-@contextlib.contextmanager
-def _io_counters(pid: int) -> Iterator[Callable[[], dict[str, int]]]:
-    """Yield a function that returns a child's I/O counters by name, or an empty dict if /proc does not provide them.
-
-    The file stays open, because only root can open it once the child has exited.
-    """
-
-    def counters() -> dict[str, int]:
-        with contextlib.suppress(OSError):
-            return {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", os.pread(fd, 4096, 0).decode())}
-        return {}
-
-    try:
-        fd = os.open(f"/proc/{pid}/io", os.O_RDONLY)
-    except OSError:
-        # Calling ``dict`` returns an empty dict, so it serves as the function that has no counters.
-        yield dict
-        return
-    try:
-        yield counters
-    finally:
-        os.close(fd)
+    return Result(files, transactions, counts, creation_s, transactions_s, deletion_s, tuple(transcript.errors))

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
-from itertools import groupby
+from itertools import count, filterfalse, groupby
 from typing import Final
 
 from qunfs.bench.jobs.postmark_program import Counts, Phase
@@ -63,89 +63,46 @@ def twister(seed: int) -> Callable[[], int]:
     return lambda: generator.getrandbits(32)
 
 
-class _PostmarkFileTable:
-    """PostMark's file table, which has twice as many slots as there are initial files."""
-
-    def __init__(self, files: int, seed: int) -> None:
-        self._draw = twister(seed)
-        for _ in range(_FILLER):
-            self._draw()
-        self._entries = 2 * files
-        self._names = [""] * self._entries
-        self._sizes = [0] * self._entries
-        """The size of the file in each slot.  0 marks a free slot, because no file is empty."""
-        self._next_free = 0
-        self._created = 0
-        self.live = 0
-        """Number of files that currently exist."""
-
-    def below(self, bound: int) -> int:
-        """Return the next random number in ``range(bound)``."""
-        return self._draw() % bound
-
-    def create(self) -> tuple[str, int] | None:
-        """Add a file, and return its name and size, or None if the table is full."""
-        entry = self._free_entry()
-        if entry is None:
-            return None
-        self._created += 1
-        self.live += 1
-        self._names[entry] = str(self._created)
-        self._sizes[entry] = BYTES_MIN + self.below(BYTES_MAX - BYTES_MIN)
-        return self._names[entry], self._sizes[entry]
-
-    def _free_entry(self) -> int | None:
-        entry = self._next_free
-        if entry >= self._entries or self._sizes[entry]:
-            try:
-                entry = self._sizes.index(0)
-            except ValueError:
-                return None
-        self._next_free = entry + 1
-        return entry
-
-    def used_entry(self) -> int:
-        """Return the index of a randomly chosen slot that holds a file."""
-        while True:
-            entry = self.below(self._entries)
-            if self._sizes[entry]:
-                return entry
-
-    def name_and_size(self, entry: int) -> tuple[str, int]:
-        """Return the name and size of the file in a slot."""
-        return self._names[entry], self._sizes[entry]
-
-    def append(self, entry: int) -> bool:
-        """Grow a file by a random amount.  Return False if it already has the maximum size."""
-        growth_max = BYTES_MAX - self._sizes[entry]
-        if growth_max > 0:
-            self._sizes[entry] += self.below(growth_max) + 1
-        return growth_max > 0
-
-    def delete(self, entry: int) -> str:
-        """Remove the file in a slot, and return its name."""
-        self._sizes[entry] = 0
-        self.live -= 1
-        return self._names[entry]
-
-    def used_entries(self) -> list[int]:
-        """Return the indexes of all slots that hold a file."""
-        return [entry for entry, size in enumerate(self._sizes) if size]
-
-
-def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]:
+def actions(files: int, transactions: int) -> Iterator[Action]:
     """Yield all actions of a PostMark run, in order."""
-    table = _PostmarkFileTable(files, seed)
+    draw = twister(SEED)
+    for _ in range(_FILLER):
+        draw()
+    slots = 2 * files
+    table: dict[int, tuple[str, int]] = {}  # The name and size of the file in each used slot.
+    names = map(str, count(1))
+    following = 0
+
+    def create() -> tuple[str, int]:
+        nonlocal following
+        is_free = following < slots and following not in table
+        slot = following if is_free else next(filterfalse(table.__contains__, range(slots)))
+        following = slot + 1
+        table[slot] = next(names), BYTES_MIN + draw() % (BYTES_MAX - BYTES_MIN)
+        return table[slot]
+
+    def used_slot() -> int:
+        return next(slot for number in iter(draw, None) if (slot := number % slots) in table)
+
     for _ in range(files):
-        created = table.create()
-        assert created is not None
-        yield Action(Phase.CREATION, ActionKind.CREATE, *created)
+        yield Action(Phase.CREATION, ActionKind.CREATE, *create())
+    # Each transaction is a read or an append, and then a creation or a deletion.
     for number in range(transactions):
-        if not table.live:  # PostMark stops its transactions here with "out of files!".
+        if not table:  # PostMark stops its transactions here with "out of files!".
             break
-        yield from _transaction(table, number)
-    for entry in table.used_entries():
-        yield Action(Phase.DELETION, ActionKind.DELETE, table.delete(entry), 0)
+        is_read = draw() % 10 < _BIAS
+        name, size = table[slot := used_slot()]
+        if is_read:
+            yield Action(Phase.TRANSACTIONS, ActionKind.READ, name, size, number)
+        elif size < BYTES_MAX:
+            table[slot] = name, size + draw() % (BYTES_MAX - size) + 1
+            yield Action(Phase.TRANSACTIONS, ActionKind.APPEND, *table[slot], number)
+        if draw() % 10 >= _BIAS:
+            yield Action(Phase.TRANSACTIONS, ActionKind.DELETE, table.pop(used_slot())[0], 0, number)
+        elif len(table) < slots:
+            yield Action(Phase.TRANSACTIONS, ActionKind.CREATE, *create(), number)
+    for slot in sorted(table):
+        yield Action(Phase.DELETION, ActionKind.DELETE, table[slot][0], 0)
 
 
 def endless(files: int) -> Iterator[list[Action]]:
@@ -153,21 +110,6 @@ def endless(files: int) -> Iterator[list[Action]]:
     while True:
         for _, together in groupby(actions(files, sys.maxsize), lambda action: action.transaction):
             yield list(together)
-
-
-def _transaction(table: _PostmarkFileTable, number: int) -> Iterator[Action]:
-    """Yield one transaction's actions: a read or an append, then a creation or a deletion."""
-    is_read = table.below(10) < _BIAS
-    entry = table.used_entry()
-    if is_read or table.append(entry):
-        kind = ActionKind.READ if is_read else ActionKind.APPEND
-        yield Action(Phase.TRANSACTIONS, kind, *table.name_and_size(entry), number)
-    if table.below(10) < _BIAS:
-        created = table.create()
-        if created is not None:
-            yield Action(Phase.TRANSACTIONS, ActionKind.CREATE, *created, number)
-    else:
-        yield Action(Phase.TRANSACTIONS, ActionKind.DELETE, table.delete(table.used_entry()), 0, number)
 
 
 def counts(files: int, transactions: int) -> Counts:

@@ -5,7 +5,6 @@ the files of the tree, so its costs are those for one file.
 """
 
 import os
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ from typing import Final, NamedTuple
 from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.cells.target import Target
 from qunfs.bench.jobs import tree_loader
+from qunfs.bench.jobs.children import Child, running
 from qunfs.bench.jobs.churn import ChurnWorkload
 from qunfs.bench.jobs.whole_cluster import fixed_loop_s
 from qunfs.bench.measure.meter import Meter, Timed, per
@@ -104,9 +104,7 @@ class ProbedTree:
             stack.callback(ended.set)
             out = stack.enter_context(log.open("wb"))
             command = command_line(self._system, *words.split())
-            child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
-            stack.callback(child.wait)
-            stack.callback(child.kill)  # It could otherwise start servers while the cluster is torn down.
+            child = stack.enter_context(running(command, stdout=out, stderr=out))
             probe = prober.submit(self._probe, ran, pause_s, ended)
             other = beside.submit(meanwhile, ended)
             self._follow(child, log, ran, probe)
@@ -131,7 +129,7 @@ class ProbedTree:
         while pause_s is not None and not (ran.waits and ended.wait(pause_s)):
             ran.waits.append(self.transaction())
 
-    def _follow(self, child: subprocess.Popen[bytes], log: Path, ran: Ran, probe: Future[None]) -> None:
+    def _follow(self, child: Child, log: Path, ran: Ran, probe: Future[None]) -> None:
         """Wait for a command, and record its output and figures."""
         peak_mib = 0.0
         loops_s = []

@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from qunfs.bench.cells.target import Target
+from qunfs.bench.jobs.checks import Amount, Count, Natural
 from qunfs.bench.jobs.probed_tree import Span, probed_tree
 from qunfs.bench.jobs.tree_loader import fill
 from qunfs.bench.jobs.whole_cluster import WholeClusterJob
 from qunfs.bench.measure.meter import Meter, per
-from qunfs.bench.rows import Case, Scalar
+from qunfs.bench.rows import Case, Cell, Scalar
 from qunfs.protocol.model.errors import LocalError
 
 _SEALING: Final = "sealing the old servers"
@@ -24,21 +25,19 @@ _PAUSED: Final = re.compile(r"the servers paused for ([\d.]+) s")
 class Resize(WholeClusterJob):
     """Resize a cluster with `files` files to b=`to`, beside a busy mount."""
 
-    files: int = 10_000
-    to: int = 2
-    alone_s: float = 3.0
+    files: Count = 10_000
+    to: Natural = 2
+    alone_s: Amount = 3.0
     """How long the mount's speed is measured before the resize, after a warm-up of the same length."""
 
     @property
     def case(self) -> Case:
         return Case(workload="resize", operation="resize", settings=frozendict(files=self.files, to_b=self.to))
 
-    def check(self) -> None:
-        self.require(files=1, to=0, alone_s=0)
+    def suits(self, cell: Cell) -> bool:
+        return super().suits(cell) and cell.b != self.to and not cell.delay_ms  # The new servers would have no delay.
 
     def run(self, target: Target, meter: Meter) -> None:
-        if target.cell.b == self.to:
-            raise LocalError(f"the cluster begins with b={self.to}: give another level with to=B")
         fill(target.system, self.files, meter.progress)
         with probed_tree(target, meter, self.files) as tree:
             tree.speed(self.alone_s)

@@ -9,6 +9,7 @@ from typing import Final
 
 from qunfs.bench.cells.target import Target
 from qunfs.bench.jobs import tree_dump, tree_loader
+from qunfs.bench.jobs.checks import Count, Natural
 from qunfs.bench.jobs.service_calls import require_ok
 from qunfs.bench.jobs.whole_cluster import WholeClusterJob
 from qunfs.bench.measure.meter import Meter
@@ -27,18 +28,15 @@ _PAGE_BYTES: Final = 4096
 class Scale(WholeClusterJob):
     """Time `count` calls of create, lookup, readdir and remove in a directory of `names`, in a tree of `files`."""
 
-    names: int = 1000
-    files: int = 0
+    names: Count = 1000
+    files: Natural = 0
     """The files of all directories, if there are more than ``names``."""
-    count: int = 300
+    count: Count = 300
 
     @property
     def case(self) -> Case:
         settings = frozendict(size=self.names, files=max(self.names, self.files), count=self.count)
         return Case(workload="scale", operation="namespace", variant="names", settings=settings)
-
-    def check(self) -> None:
-        self.require(names=1, files=0, count=1)
 
     def run(self, target: Target, meter: Meter) -> None:
         meter.progress("loading the tree")

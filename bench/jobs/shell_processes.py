@@ -2,24 +2,19 @@
 
 import contextlib
 import os
-import re
-import resource
 import shlex
 import signal
-import subprocess
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.base.formatting import plain
-from qunfs.bench.measure.usage import with_descendants
-from qunfs.host.processes import send_signal, wait_gone
+from qunfs.bench.jobs import children
+from qunfs.host.processes import send_signal, tail_of, wait_gone
 from qunfs.protocol.model.errors import LocalError
 
-_TAIL_BYTES: Final = 300
-_END_SECONDS_MAX: Final = 1.0
-"""Time to wait for a killed process.  If it is blocked in FUSE, it survives until the reply or the unmount."""
+_SHOWN_MAX: Final = 300
 _MARK: Final = "QUNFS_BENCH_RUN"
 """An environment variable that all of a timed command's processes inherit, so that detached ones can be found."""
 
@@ -44,70 +39,26 @@ def execute(command: str, tops: Sequence[Path], outputs: Sequence[Path], mounts:
     one directory, because the others may be waiting for that one.
     """
     shared = os.environ | {"OLDPWD": os.getcwd(), _MARK: mark, "QUNFS_MOUNTS": str(mounts)}
-    children: list[subprocess.Popen[bytes]] = []
-    calls = []
-    before_s = _children_cpu_s()
-    threads = ThreadPoolExecutor(len(tops))
-    try:
+    before_s = children.cpu_s()
+    calls = 0
+    with contextlib.ExitStack() as stack:
+        threads = ThreadPoolExecutor(len(tops))
+        stack.callback(threads.shutdown, wait=False)  # A killed command stays while it is blocked on its mount.
+        started = {}
         for rank, (top, output) in enumerate(zip(tops, outputs, strict=True)):
-            with output.open("wb") as file:
-                child = subprocess.Popen(
-                    ["/bin/sh", "-c", command],
-                    cwd=top,
-                    env=shared | {"PWD": str(top), "QUNFS_RANK": str(rank)},
-                    stdin=subprocess.DEVNULL,
-                    stdout=file,
-                    stderr=file,
-                    start_new_session=True,
-                )
-            children.append(child)
-        ranks = {
-            threads.submit(os.waitid, os.P_PID, child.pid, os.WEXITED | os.WNOWAIT): rank
-            for rank, child in enumerate(children)
-        }
-        for ended in as_completed(ranks):
-            rank = ranks[ended]
-            calls.append(_reap(children[rank]))
-            if code := children[rank].returncode:
+            file = stack.enter_context(output.open("wb"))
+            env = shared | {"PWD": str(top), "QUNFS_RANK": str(rank)}
+            shell = children.running(["/bin/sh", "-c", command], cwd=top, env=env, stdout=file, stderr=file)
+            child = stack.enter_context(shell)
+            started[threads.submit(children.wait_for_end, child)] = child, top, output
+        for child, top, output in map(started.__getitem__, as_completed(started)):
+            counts = children.reap(child)
+            calls += counts["syscr"] + counts["syscw"]
+            if code := child.returncode:
                 how = f"exit code {code}" if code > 0 else f"signal {-code}"
-                ending = advice(command, tops[rank], outputs[rank])
-                raise CommandFailed(f"`{plain(command)}` failed with {how}{ending}")
-    finally:
-        left_running = [*map(_kill_group, children)]
-        threads.map(subprocess.Popen.wait, children)
-        threads.shutdown(wait=False)  # A killed command stays for as long as it is blocked on its mount.
-    return Ended(any(left_running), _children_cpu_s() - before_s, sum(calls) or None)
-
-
-def _children_cpu_s() -> float:
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
-
-
-def _reap(child: subprocess.Popen[bytes]) -> int:
-    """Reap a command that has ended, and return its reads and writes, or 0 if they are not counted.
-
-    Only root may read the counts of a process that has ended.  But reaping adds them to those of its parent.
-    """
-    with contextlib.suppress(OSError), open("/proc/self/io", "rb") as file:
-        before = os.pread(file.fileno(), 4096, 0)
-        child.wait()
-        after = os.pread(file.fileno(), 4096, 0)
-        early, late = (sum(map(int, re.findall(rb"sysc[rw]: (\d+)", text))) for text in (before, after))
-        return late - early - 1  # The first of the two reads has been counted too.
-    child.wait()
-    return 0
-
-
-def _kill_group(child: subprocess.Popen[bytes]) -> bool:
-    """Kill a command and its process group, and return whether anything was left there."""
-    if child.returncode is None:
-        for pid in with_descendants([child.pid]):  # fio's jobs, for example, leave the process group.
-            send_signal(pid, signal.SIGKILL)
-    with contextlib.suppress(OSError):
-        os.killpg(child.pid, signal.SIGKILL)
-        return True
-    return False
+                raise CommandFailed(f"`{plain(command)}` failed with {how}{advice(command, top, output)}")
+        left_running = [children.kill_group(child) for child, _, _ in started.values()]
+    return Ended(any(left_running), children.cpu_s() - before_s, calls or None)
 
 
 def kill_marked(mark: str) -> bool:
@@ -121,7 +72,7 @@ def kill_marked(mark: str) -> bool:
             if f"{_MARK}={mark}\0".encode() in path.read_bytes():
                 pids.append(int(path.parent.name))
                 send_signal(pids[-1], signal.SIGKILL)
-    wait_gone(pids, _END_SECONDS_MAX)
+    wait_gone(pids, children.END_SECONDS_MAX)
     return bool(pids)
 
 
@@ -145,14 +96,4 @@ def advice(command: str, top: Path, output: Path, remedy: str = "") -> str:
         if is_relative and os.path.exists(word) and not os.path.exists(top / word):
             remedy = f"it runs in a new directory, so write {plain(word)} as $OLDPWD/{plain(word.removeprefix('./'))}"
             break
-    if remedy:
-        return f"{_last_line(output)}; {remedy}; its output is in {output}"
-    return f"{_last_line(output)}; its output is in {output}"
-
-
-def _last_line(path: Path) -> str:
-    """Return a space and a file's last line in parentheses, or "" if the file is empty."""
-    with path.open("rb") as file:
-        file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
-        lines = file.read().decode(errors="replace").strip().splitlines()
-    return f" ({plain(lines[-1])})" if lines else ""
+    return "; ".join(filter(None, [f" ({plain(tail_of(output)[-_SHOWN_MAX:])})", remedy, f"its output is in {output}"]))

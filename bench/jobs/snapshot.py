@@ -7,6 +7,7 @@ from typing import ClassVar, Final
 import trio
 
 from qunfs.bench.cells.target import Target
+from qunfs.bench.jobs.checks import Amount, Count, require_replicated
 from qunfs.bench.jobs.probed_tree import probed_tree
 from qunfs.bench.jobs.tree_loader import fill, path_of
 from qunfs.bench.jobs.whole_cluster import WholeClusterJob
@@ -15,7 +16,6 @@ from qunfs.bench.rows import Case
 from qunfs.client.blocks.client import BlockClient
 from qunfs.cluster import Cluster
 from qunfs.net.blocks import placing
-from qunfs.protocol.model.errors import LocalError
 
 _CHANGED: Final = 100
 _STORED: Final = (0, 4)
@@ -27,21 +27,17 @@ class Snapshot(WholeClusterJob):
     """Take snapshots of `files` files: the first, unchanged, with 100 files changed, and beside a busy mount."""
 
     contents: ClassVar[str] = "replicated"
-    files: int = 10_000
-    alone_s: float = 3.0
+    files: Count = 10_000
+    alone_s: Amount = 3.0
     """How long the mount's speed is measured before and after the last snapshot."""
 
     @property
     def case(self) -> Case:
         return Case(workload="snapshot", operation="snapshot", settings=frozendict(files=self.files))
 
-    def check(self) -> None:
-        self.require(files=1, alone_s=0)
-
     def run(self, target: Target, meter: Meter) -> None:
         cluster = target.system.cluster
-        if not cluster.replicates_contents:
-            raise LocalError("a snapshot needs --contents replicated")
+        require_replicated(target)
         fill(target.system, self.files, meter.progress)
         with probed_tree(target, meter, self.files) as tree:
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from qunfs.admin.servers import start_upkeep
 from qunfs.bench.cells.target import Target
+from qunfs.bench.jobs.checks import Amount, Count
 from qunfs.bench.jobs.churn import ChurnWorkload
 from qunfs.bench.jobs.whole_cluster import WholeClusterJob, fixed_loop_s
 from qunfs.bench.measure.meter import Meter, Timed
@@ -37,10 +38,10 @@ _COUNTS: Final = ("live_objects", "resting_objects", "dead_objects", "tombstones
 class Soak(WholeClusterJob):
     """Keep replacing `files` files for `minutes`, and note memory, descriptors and disk in each of `periods`."""
 
-    minutes: float = 1.0
-    periods: int = 6
-    files: int = 1000
-    rate: float = 0.0
+    minutes: Amount = 1.0
+    periods: Count = 6
+    files: Count = 1000
+    rate: Amount = 0.0
     """The most transactions per second, or 0 for no limit."""
 
     @property
@@ -53,9 +54,6 @@ class Soak(WholeClusterJob):
         """Timers of about a sixtieth of the run and at most minutes, so that it is steady within its first sixth."""
         unit = min(60, max(1, round(self.minutes)))
         return Times(unit, 2 * unit, gc_every_s=unit, gc_grace_s=max(unit, _GRACE_MIN_S), scrub_every_s=2 * unit)
-
-    def check(self) -> None:
-        self.require(minutes=0.01, periods=1, files=1, rate=0)
 
     def run(self, target: Target, meter: Meter) -> None:
         if why_not := start_upkeep(target.system.cluster):

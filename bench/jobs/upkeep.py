@@ -180,6 +180,5 @@ def _scheduled(system: System, meter: Meter, tree: ProbedTree, seconds: float) -
     meter.whole().extra |= {
         "scheduled.alone_per_s": fmean(alone),
         "scheduled.beside_per_s": fmean(beside),
-        "scheduled.share": fmean(beside) / fmean(alone),
         "scheduled.seconds": len(beside),
     }

@@ -11,7 +11,6 @@ from qunfs.bench.rows import Cell, Fault, Kind
 from qunfs.bench.system import System
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import processes
-from qunfs.protocol.model.errors import LocalError
 
 _STOP_SECONDS_MAX: Final = 120.0
 
@@ -31,13 +30,7 @@ class WholeClusterJob(Job):
         return Needs(clients=2, times=self.times, is_used_up=True)
 
     def suits(self, cell: Cell) -> bool:
-        return super().suits(cell) and cell.fault is Fault.HEALTHY
-
-    def require(self, **least: float) -> None:
-        """Raise LocalError unless each of these fields is a finite number of at least the given value."""
-        for name, value in least.items():
-            if not value <= getattr(self, name) < float("inf"):
-                raise LocalError(f"{self.case.workload}: give {name}={value:g} or more")
+        return super().suits(cell) and cell.fault is Fault.HEALTHY and cell.mounts == 1
 
 
 def restart(system: System, servers: Sequence[int]) -> None:

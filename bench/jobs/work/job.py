@@ -7,33 +7,35 @@ warms no cache for a timed step, and reads what the servers hold.
 
 import os
 import re
-import resource
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import geometric_mean
-from typing import ClassVar, Final
+from typing import Annotated, ClassVar, Final
+
+from msgspec import Meta
 
 from qunfs.base.paths import sync_directory
 from qunfs.base.trees import remove_tree
 from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.cells.mount_latencies import MountLatencies
 from qunfs.bench.cells.target import Target
-from qunfs.bench.jobs import postmark_trace
-from qunfs.bench.jobs.suitability import require_one_mount, require_replicated
+from qunfs.bench.jobs import children, postmark_trace
+from qunfs.bench.jobs.checks import Count, require_replicated
+from qunfs.bench.jobs.postmark_program import TRANSACTIONS_MIN
 from qunfs.bench.jobs.work import opens, shell
 from qunfs.bench.jobs.work.reference import Reference, make_everyday_input, make_trees
 from qunfs.bench.jobs.work.steps import DEEP, NOTE, STEPS, WRITE_TREE, Step, steps_for
 from qunfs.bench.measure import usage
 from qunfs.bench.measure.job import Job
 from qunfs.bench.measure.meter import Meter, Timed, per
-from qunfs.bench.rows import FUSE, Case, Kind, Scalar, significant
+from qunfs.bench.rows import FUSE, Case, Cell, Kind, Scalar, significant
 from qunfs.bench.system import scratch_name
 from qunfs.protocol.model.errors import LocalError
 
-_ENTRIES: Final = range(10, 50_001)
+_Entries = Annotated[int, Meta(ge=10, le=50_000)]
 _EVERYDAY_ENTRIES_MAX: Final = 256
 """The everyday steps grow with the entries up to this number, at which each large file has as many MiB."""
 
@@ -47,7 +49,7 @@ class _Steps(Job):
     """The shell command with which another mount first writes the steps' input, if one does."""
     below: ClassVar[str] = ""
     """The new directory within that input in which the steps run, if any."""
-    entries: int = 200
+    entries: _Entries = 200
     seed: int = 1
     steps: str = ""
 
@@ -71,16 +73,16 @@ class _Steps(Job):
         settings = frozendict(entries=self.entries, seed=self.seed, steps=timed, **self._settings())
         return Case(workload=self.workload, operation="all steps", variant=FUSE, settings=settings)
 
+    def suits(self, cell: Cell) -> bool:
+        return super().suits(cell) and cell.mounts == 1
+
     def check(self) -> None:
         known = [step.name for step in STEPS[self.workload]]
         if unknown := {*self.names} - {*known}:
             raise LocalError(f"{min(unknown)!r} is not a step: choose from {', '.join(known)}")
-        if self.entries not in _ENTRIES:
-            raise LocalError(f"entries: give a number from {_ENTRIES[0]} to {_ENTRIES[-1]}")
         shell.require(["tar", *(program for step in self.chosen for program in step.programs)])
 
     def run(self, target: Target, meter: Meter) -> None:
-        require_one_mount(target)
         # All cells share the reference, for as long as the target runs that holds it.
         if self._reference is None or not self._reference.source.exists():
             meter.progress("generating the input and the expected results")
@@ -154,9 +156,9 @@ class _Steps(Job):
                 sync_directory(top, names_only=True)
             mount = usage.Processes(target.mount_pids())
             with meter.timed(step.name) as timed:
-                before_s = _children_cpu_s()
+                before_s = children.cpu_s()
                 output = reference.run(step.command, top)
-                timed.client_cpu_s = _children_cpu_s() - before_s
+                timed.client_cpu_s = children.cpu_s() - before_s
                 if syncs and not is_local:
                     sync_directory(top, names_only=True)
             mount_s = usage.Processes(target.mount_pids()).since(mount)
@@ -190,8 +192,8 @@ class Work(_Steps):
 
     workload = "work"
     shows_stall = True
-    files: int = 100
-    transactions: int = 300
+    files: Count = 100
+    transactions: Annotated[int, Meta(ge=TRANSACTIONS_MIN)] = 300
 
     @property
     def conflict(self) -> str:
@@ -204,8 +206,6 @@ class Work(_Steps):
         if self.conflict:
             raise LocalError(self.conflict)
         if "postmark" in self.names:
-            if min(self.files, self.transactions) < 1:
-                raise LocalError("files and transactions: give numbers above 0")
             postmark_trace.counts(self.files, self.transactions)  # The reference would run out of files alike.
 
     def _settings(self) -> dict[str, Scalar]:
@@ -253,7 +253,7 @@ class Everyday(_Steps):
     workload = "everyday"
     writing = 'cp -R "$SOURCE/input/." .'
     below = "own"
-    entries: int = 32
+    entries: _Entries = 32
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -264,8 +264,3 @@ class Everyday(_Steps):
 
     def _of_whole(self, parts: Sequence[Timed], top: Path, other: Path, target: Target) -> dict[str, Scalar]:  # noqa: ARG002
         return {"ms_per_op": significant(geometric_mean(1000 * part.seconds / part.operations for part in parts))}
-
-
-def _children_cpu_s() -> float:
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime

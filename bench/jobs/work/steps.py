@@ -1,12 +1,13 @@
 """The table of the commands that are timed."""
 
-import shlex
 import sys
 import sysconfig
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
+
+from qunfs.base.formatting import quoted
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +40,13 @@ class Step:
     """What one operation is, for a program of :mod:`programs`.  Otherwise it is an entry of the tree."""
     per_entry: float = 1
     operations: int = 0
-    """The number of operations, which :func:`steps_for` sets."""
+    """The number of operations, which :meth:`sized` sets."""
+
+    def sized(self, entries: int) -> Step:
+        """Return the step for a number of entries."""
+        count = max(1, round(entries * self.per_entry))
+        size = f" {count}" if self.unit else ""
+        return replace(self, command=self.command + size, check=self.check and self.check + size, operations=count)
 
 
 UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
@@ -57,7 +64,7 @@ COMMIT: Final = (
 _STATUS: Final = "git -C tree status --porcelain"
 _LS: Final = "ls -lR tree/lib | grep ^- | tr -s ' ' | cut -d ' ' -f 1,5,9"
 _RSYNC: Final = 'rsync -a --itemize-changes "$SOURCE/tree/lib/" copy'
-_PYTHON: Final = shlex.quote(sys.executable)
+_PYTHON: Final = quoted(sys.executable)
 _SQLITE: Final = f'{_PYTHON} -I -S "$SOURCE/rows.py"'
 _POSTMARK: Final = (
     'cd postmark && postmark "$SOURCE/postmark.conf" 2>&1 | '
@@ -65,8 +72,8 @@ _POSTMARK: Final = (
 )
 _RANDOM: Final = 'xargs cat <"$SOURCE/order" | md5sum'
 _IMPORTS: Final = "import asyncio, json, os; print(os.path.relpath(asyncio.__file__), os.path.relpath(json.__file__))"
-_PROGRAM: Final = f"{_PYTHON} -I -S {shlex.quote(str(Path(__file__).with_name('programs.py')))}"
-_LIBRARY: Final = shlex.quote(sysconfig.get_path("stdlib"))
+_PROGRAM: Final = f"{_PYTHON} -I -S {quoted(Path(__file__).with_name('programs.py'))}"
+_LIBRARY: Final = quoted(sysconfig.get_path("stdlib"))
 
 DEEP: Final = "a/b/c/file"
 """The file whose opens are timed.  With the run's own directory, it is four directories deep."""
@@ -139,11 +146,5 @@ STEPS: Final[Mapping[str, Sequence[Step]]] = {
 def steps_for(workload: str, names: Collection[str], entries: int) -> list[Step]:
     """Return the named steps and those that they need, at a size.  Those with cold caches come last."""
     needed = {name for step in STEPS[workload] if step.name in names for name in (step.name, *step.needs)}
-    steps = []
-    for step in (step for step in STEPS[workload] if step.name in needed):
-        count = max(1, round(entries * step.per_entry))
-        size = f" {count}" if step.unit else ""
-        steps.append(
-            replace(step, command=step.command + size, check=step.check and step.check + size, operations=count)
-        )
+    steps = [step.sized(entries) for step in STEPS[workload] if step.name in needed]
     return sorted(steps, key=lambda step: step.cold)

@@ -3,7 +3,9 @@
 import math
 import os
 import re
+import signal
 import subprocess
+import threading
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,6 +15,7 @@ import pytest
 
 from qunfs import native
 from qunfs.bench import system
+from qunfs.bench.cells.monitor import observed
 from qunfs.bench.demo import command as demo
 from qunfs.bench.demo import view as demo_view
 from qunfs.bench.demo.replay import PostmarkReplay
@@ -136,12 +139,14 @@ def test_the_replay_notices_lost_writes(no_device: None, monkeypatch: pytest.Mon
 
 def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
     def interrupt(_: postmark_program.Progress) -> None:
-        raise KeyboardInterrupt
+        if not sent:
+            sent.append(signal.pthread_kill(threading.main_thread().ident, signal.SIGINT))
 
+    sent = []
     with system.temporary_replicas(0, "async") as made:
         kill_replica(made.cluster, 0)
-        with pytest.raises(KeyboardInterrupt), PostmarkReplay(made, 10, 20) as replay:
-            replay.run(interrupt)
+        with pytest.raises(KeyboardInterrupt), system.interruptible(), observed(made) as client:
+            PostmarkReplay(client, 10, 20).run(interrupt)
 
 
 @pytest.mark.parametrize("compiled", [False, True])

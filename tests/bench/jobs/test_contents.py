@@ -3,7 +3,7 @@ from contextlib import contextmanager
 import pytest
 
 from qunfs.bench.jobs.contents import MIB, LargeFile
-from qunfs.bench.rows import Cell, Kind
+from qunfs.bench.rows import Cell
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.fakes import FakeTarget, measured, run_once
 from tests.support.programs import needs_fuse
@@ -29,10 +29,3 @@ def test_wrong_bytes_are_noticed(tmp_path, damage):
 
     with pytest.raises(LocalError, match="does not hold"):
         run_once(LargeFile(2), Damaging(tmp_path))
-
-
-def test_a_wrong_size_and_several_mounts_are_refused(tmp_path):
-    with pytest.raises(LocalError, match="file_mib"):
-        LargeFile(0).check()
-    with pytest.raises(LocalError, match="--mounts"):
-        run_once(LargeFile(1), FakeTarget(tmp_path, Cell(kind=Kind.DIRECTORY, mounts=2)))

@@ -26,7 +26,9 @@ def outputs(tmp_path):
         (r"(\d+)\s+per second", None, "{} per second", "per second", False),
         ("IOPS=([0-9.]+)", None, "IOPS={}, BW=1", "IOPS", False),
         ("p99 ms: ([0-9.]+)", None, "p99 ms: {}", "p99 ms", True),
-        (r"^clone s: (\S+)$", None, "clone s: {}\n", "clone s", True),
+        (r"^clone time: (\S+)$", None, "clone time: {}\n", "clone time", True),
+        (r"(\d+(?:\.\d+)?) seconds", None, "{} seconds", "seconds", True),
+        (r"elapsed_s=(\d+).*", None, "elapsed_s={}", "elapsed_s", True),
         (r"(\d+) ms/op", None, "{} ms/op", "ms/op", True),
         (r"(\d+) ops/ms", None, "{} ops/ms", "ops/ms", False),
         (r"score (\d+)", "rate", "score {}", "score", False),
@@ -71,7 +73,7 @@ def test_a_number_begins_where_the_output_or_the_pattern_says(outputs, pattern, 
 @pytest.mark.parametrize("pattern", ["time ([0-9.]+)", "([0-9.]+)s", "time.*?([0-9.]+)s", "time ([0-9.]+).*s"])
 def test_a_part_of_a_number_is_not_taken_for_the_whole(outputs, pattern, text):
     with pytest.raises(LocalError, match=text):
-        MetricReader(pattern).of(outputs(f"time {text}s"))
+        MetricReader(pattern, "time").of(outputs(f"time {text}s"))
 
 
 @pytest.mark.parametrize(
@@ -85,6 +87,15 @@ def test_a_part_of_a_number_is_not_taken_for_the_whole(outputs, pattern, text):
         r"(\d+) files in 5 seconds",
         r"files in 5 s: (\d+)",
         r"errors/s: (\d+)",
+        r"(\d+) conflicts/s",
+        r"(\d+) .* seconds",
+        r"(\d+) seconds of video",
+        r"ops/s.* (\d+)",
+        r"ops_sec=(\d+)",
+        r"ops.s: (\d+)",
+        r"files_in_5_s=(\d+)",
+        r"files, last five seconds: (\d+)",
+        r"files at a time: (\d+)",
         r"ops/s with (\d+) threads",
     ],
 )

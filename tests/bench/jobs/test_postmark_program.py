@@ -39,10 +39,8 @@ def test_phases_are_timed_by_what_is_printed() -> None:
     seen = transcript("PostMark v1.51\nCreating files...", "Done\nPerforming trans", "actions..", "....", "....Done\n",
                       "Deleting files...", REPORT)  # fmt: skip
     assert seen.phase is Phase.REPORT
-    assert seen.tenths == 10
-    assert seen.seconds(Phase.CREATION, Phase.TRANSACTIONS) == 2.0
-    assert seen.seconds(Phase.TRANSACTIONS, Phase.DELETION) == 3.0
-    assert seen.seconds(Phase.DELETION, Phase.REPORT) == 1.0
+    assert seen.progress(9.0) == Progress(Phase.REPORT, 10, 2.0)
+    assert [*seen.began.values()] == [0.0, 1.0, 3.0, 6.0, 7.0]
     assert seen.counts() == Counts(created=1556, read=978, appended=1018, deleted=1556)
 
 
@@ -51,7 +49,7 @@ def test_errors_amid_the_dots_are_kept_and_their_own_dots_do_not_count() -> None
         "Creating files...Done\nPerforming transactions..Error: cannot open './a.b.c' for rea", "ding\n..."
     )
     assert seen.errors == ["Error: cannot open './a.b.c' for reading"]
-    assert seen.tenths == 5
+    assert seen.progress(9.0).tenths == 5
 
 
 def test_a_run_without_a_report_broke_off() -> None:
@@ -63,8 +61,6 @@ def test_a_run_without_a_report_broke_off() -> None:
 def test_wrong_counts_and_errors_are_complaints() -> None:
     good = Counts(1, 2, 3, 4)
     result = postmark_program.Result(1, 10, good, 1.0, 2.0, 1.0, ())
-    assert result.transactions_per_s == 5.0
-    assert postmark_program.Result(1, 10, good, 0.0, 0.0, 0.0, ()).transactions_per_s > 0
     assert result.complaints(good) == []
     (complaint,) = result.complaints(Counts(1, 2, 3, 5))
     assert "expected 1 created, 2 read, 3 appended, 5 deleted" in complaint
@@ -84,7 +80,6 @@ def test_a_real_run_counts_the_same_every_time_and_leaves_nothing(tmp_path: Path
     assert list((tmp_path / "run").iterdir()) == []
     assert not (tmp_path / "plain").exists()
     assert [progress.phase for progress in shown] == sorted((p.phase for p in shown), key=list(Phase).index)
-    assert all(progress.share is None or 0 <= progress.share <= 1 for progress in shown)
 
 
 def test_sizes_that_postmark_cannot_divide_are_refused(tmp_path: Path) -> None:
@@ -99,6 +94,16 @@ def test_a_run_full_of_errors_ends_well_for_postmark_but_not_for_us(tmp_path: Pa
     result = postmark_program.run(Path("/proc"), tmp_path, 10, 10)
     assert "Error: cannot open '1' for writing" in result.errors
     assert result.complaints(expected_counts(tmp_path, 10, 10))
+
+
+@pytest.mark.full
+def test_bytes_that_postmark_only_claims_to_have_written_are_an_error(tmp_path: Path, monkeypatch) -> None:
+    text = f"Creating files...Performing transactions.Deleting files...{REPORT}\t9.00 megabytes written\n"
+    (program := tmp_path / "program").write_text(f"#!/bin/sh\ncat <<END\n{text}END\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(postmark_program, "find_program", lambda: str(program))
+    (error,) = postmark_program.run(tmp_path, tmp_path, 10, 10).errors
+    assert "written" in error
 
 
 @pytest.mark.full

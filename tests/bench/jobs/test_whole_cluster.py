@@ -35,14 +35,10 @@ def parts_of(job, place, contents="local"):
     return {row.part: row.figures for row in rows}
 
 
-@pytest.mark.parametrize("job", [Soak(minutes=float("nan")), Soak(periods=0), Resize(to=-1), Snapshot(0), Scale(0)])
-def test_a_wrong_field_is_refused(job):
-    with pytest.raises(LocalError):
-        job.check()
-
-
-def test_only_healthy_clusters_suit():
-    assert [RESIZE.suits(Cell(b=1, t=1, fault=fault)) for fault in (Fault.HEALTHY, Fault.DEAD)] == [True, False]
+@pytest.mark.parametrize("other", [{"fault": Fault.DEAD}, {"b": 1}, {"mounts": 2}, {"delay_ms": 1}])
+def test_a_resize_suits_no_cell_that_its_rows_would_misname(other):
+    assert RESIZE.suits(Cell(b=0, t=1))
+    assert not RESIZE.suits(Cell(**{"b": 0, "t": 1, **other}))
 
 
 @pytest.mark.parametrize("pause", [Span(179, 183), Span(181, 185)])

@@ -20,7 +20,6 @@ def test_a_step_brings_those_that_it_needs_and_cold_ones_come_last():
     ("job", "why"),
     [
         (Work(steps="unta"), "not a step"),
-        (Work(entries=1), "entries"),
         (Work(steps="rm-all+cold-ls"), "leaves nothing for cold-ls"),
         (Work(steps="postmark", files=5, transactions=3000), "runs out of files"),
         (Everyday(steps="direct-read"), "install the package fio"),
