@@ -16,7 +16,7 @@ HEAVY_LIBRARIES = {
 }
 HEAVY_PARTS = {
     *("admin", "api", "client", "cluster", "fuse_client", "maintenance", "nfs", "nfsd", "objects", "server"),
-    *("bench.harness", "bench.levels", "bench.workloads"),
+    *("bench.cells", "bench.jobs", "bench.measure"),
 }
 LAZY = re.compile(r"^lazy (?:from|import) (\w+)", re.MULTILINE)
 HELP = """

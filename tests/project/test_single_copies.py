@@ -8,7 +8,7 @@ from tests.support.sources import ROOT, python_files
 
 HOST_PORT = "net/host_port.py"
 FORMATTING = "base/formatting.py"
-SHELL_PROGRAMS = ("bench/workloads/", "cli/completion.py")
+SHELL_PROGRAMS = ("bench/jobs/work/", "cli/completion.py")
 """These write programs for a shell to run, and not advice.  Such a shell may lack bash's $'...'."""
 PATH = r"\{[\w.]*(path|directory|folder|mountpoint|file)\}"
 

@@ -39,14 +39,13 @@ _FORKED: Final = (
     "qunfs.cli.",
     "qunfs.daemons.",
     "qunfs.bench.adversary.",
-    "qunfs.bench.workloads.",
+    "qunfs.bench.jobs.",
     "qunfs.bench.baselines.",
-    "qunfs.bench.levels.",
+    "qunfs.bench.measure.",
     "tests.maintenance.resize.killed",
     "tests.support.fuse_process",
     "tests.support.lingering",
     "tests.support.self_description",
-    "tests.support.undisturbed",
     "tests.system.mounting.io_comparison",
 )
 """How the names of the modules begin that may be forked.  One that patches Python before it imports qunfs may not."""

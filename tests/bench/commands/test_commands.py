@@ -119,7 +119,6 @@ def test_postmark_through_fuse_with_its_floor(place: Path) -> None:
     assert len({tuple(one[name] for name in counts) for one in made["results"]}) == 1
     assert ours["b"] == 1
     assert passthrough["b"] is directory["b"] is None
-    assert passthrough["share_of_this"] == pytest.approx(ours["ops_per_s"] / passthrough["ops_per_s"], rel=0.01)
     for one in (ours, believing):
         assert one["share_of_passthrough"] == pytest.approx(one["ops_per_s"] / passthrough["ops_per_s"], rel=0.01)
     assert ours["kernel_timeout_s"] == 5
@@ -173,67 +172,28 @@ def test_contention_has_a_part_for_each_number_of_contenders(place: Path) -> Non
     assert first["round_trips_per_op"] > 1.9  # histories are read first
 
 
-def test_scale_takes_one_quantity_or_all(place: Path) -> None:
-    made = result(
-        "scale", "--what", "names", "--sizes", "10,3000", "--count", "10", "--attempts", "1", "--in", place
-    )  # fmt: skip
-    assert [one["size"] for one in made["results"]] == [10, 3000]
-    assert [part["operation"] for part in made["results"][1]["parts"]] == ["create", "lookup", "readdir", "remove"]
-    for what in ("objects", "updates"):
-        made = result("scale", "--what", what, "--sizes", "20", "--faults", "0", *QUICK, "--in", place)
-        assert (made["variant"], made["size"], made["b"]) == (what, 20, 0)
-    assert bench("scale", "--sizes", "10").returncode == 2
-
-
 @needs_fuse
-def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from qunfs.bench import paper_suite
-    from qunfs.bench.harness.runs import Timing
-    from qunfs.bench.levels import fault_run_scheduler, prediction
-    from qunfs.cli import main as program
-
-    short = Timing(0.3, 0.1, 1, 1)
-    plan = paper_suite.PaperSuitePlan(short, short, (1, 2), 10, (5, 10), None, contending=(0, 4))
-    monkeypatch.setattr(paper_suite, "QUICK", plan)
-    monkeypatch.setattr(prediction, "are_disturbed", lambda _: False)
-    monkeypatch.setattr(
-        "qunfs.bench.commands.compare.QUICK",
-        fault_run_scheduler.FaultRunPlan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,)),
-    )
+def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    words = ["bench", "compare", "--faults", "0,1", "--quick", "--out", str(out), "--in", str(place)]
-    monkeypatch.setattr(sys, "argv", ["qunfs", *words])
-    with pytest.raises(SystemExit) as ended:
-        program.main()
-    assert not ended.value.code
-    written = {path.name for path in out.iterdir()}
-    assert {f"{one}.json" for one in ("counter", "pbft", "nfs", "postmark", "contention")} <= written
-    assert {"throughput.png", "capacity.svg", "contention.png", "nfs.png", "report.html"} <= written
+    ended = bench("compare", "--faults", "0,1", "--quick", "--out", out, "--in", place)
+    assert ended.returncode == 0, ended.stderr
+    assert {"levels.png", "levels.md", "levels.csv", "report.html"} <= {path.name for path in out.iterdir()}
+    made = json.loads((out / "levels.json").read_text())
+    assert {one["workload"] for one in made["results"]} == {"counter", "pbft", "nfs", "postmark", "contention"}
+    on_mounts = [one for one in made["results"] if one["variant"] == "fuse"]
+    assert {(one["b"], one["fault"]) for one in on_mounts} == {
+        (0, "healthy"),
+        (1, "healthy"),
+        (1, "lying"),
+        (1, "dead"),
+    }
+    assert {one["b"] for one in made["turns"]["series"] if one["share"] > 0} == {0, 1}
+    assert list(made["turns"]["faults"]) == ["lying", "dead"]
     text = (out / "report.html").read_text()
-    assert {"levels.png", "levels.md"} <= written
-    assert "postmark.png" not in written  # there were only direct calls
-    assert "1 lying" in text.partition("<details")[0]
-    levels = json.loads((out / "levels.json").read_text())["results"]
-    assert [
-        (one["b"], one["fault"], one["variant"], one["durability"]) for one in levels if one["workload"] == "postmark"
-    ] == [(b, fault, "fuse", "sync") for b, fault in ((0, "healthy"), (1, "healthy"), (1, "lying"), (1, "dead"))]
-    series = json.loads((out / "levels.json").read_text())["turns"]["series"]
-    assert [(one["measure"], one["b"]) for one in series if one["share"] > 0] == [
-        *((measure, b) for measure in ("PostMark", "latency", "throughput") for b in (0, 1)),
-        *(("projection", b) for b in (1, 5)),
-    ]
-    assert list(json.loads((out / "levels.json").read_text())["turns"]["faults"]) == ["lying", "dead"]
-    assert [one["predicted_ops_per_s"] > 0 for one in levels if one["workload"] == "postmark"] == [True] * 4
     assert 'src="http' not in text
-    assert [one["b"] for one in json.loads((out / "pbft.json").read_text())["results"]] == [1, 1]
-    for name in ("counter", "pbft"):
-        loads = {
-            (one["clients"], one["connections"]) for one in json.loads((out / f"{name}.json").read_text())["results"]
-        }
-        assert loads == {(1, 1), (2, 2)}
     (out / "report.html").unlink()
     assert bench("report", out).returncode == 0
-    assert (out / "report.html").read_text().partition("<details")[0] == text.partition("<details")[0]
+    assert (out / "report.html").read_text().partition("<img")[0] == text.partition("<img")[0]
 
 
 def test_report_needs_results(tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ def test_the_examples(tmp_path):
         subprocess.run(["sh", "-exc", script], cwd=tmp_path, env=environment, check=True)
     rows = csv.DictReader((tmp_path / "runs.csv").read_text().splitlines())
     assert [row["workload"] for row in rows] == ["command"] * 21 + ["postmark"] * 2
-    assert (tmp_path / "bench-results/earlier-1/pbft.json").exists()
+    assert (tmp_path / "bench-results/earlier-1/levels.json").exists()
     assert "</i>1 dead" in (tmp_path / "both.html").read_text()
 
 

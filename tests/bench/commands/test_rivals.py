@@ -6,7 +6,7 @@ from statistics import geometric_mean
 import pytest
 import trio
 
-from qunfs.bench.harness.replicas import observed
+from qunfs.bench.cells.monitor import observed
 from qunfs.client.blocks.client import BlockClient
 from tests.bench.commands.commands import bench, other, result
 from tests.bench.commands.commands import place as place

@@ -1,15 +1,19 @@
 """The JSON keys that commands and benchmarks write, read from their source.
 
 The scenario sees only what a small, healthy cluster and two benchmarks show.  This reaches the rest, but less exactly:
-keys that a release wrote side by side must still be written by one module, whichever that is.
+keys that a release wrote side by side must still be written by one module, whichever that is.  The benchmarks write
+theirs from typed rows, so it is enough that one of their modules has each name.
 """
 
 import ast
+import re
 from functools import cache
 
 from tests.support.sources import python_files
 
 WRITERS = {"cli", "bench"}
+REPLACED = re.compile(r"contents|nfs_server|registers|resize|scale|snapshot|soak|sync|plot|drawing|predict")
+"""The modules of the commands that have become jobs of ``compare``, of plots, and of the prediction."""
 TAKING_KEYS = {"dict", "document", "print_json", "record"}
 """Functions whose keyword arguments become keys."""
 
@@ -29,9 +33,25 @@ def described(tree):
 
 def breaks(old, tree):
     modules = [_written_in(file.read_text()) for file in python_files(tree)]
+    of_benchmarks = set()
     for place, keys in old.items():
-        if lost := min((sorted(set(keys) - written) for written in modules), key=len):
-            yield f"{place}: without {lost}"
+        if "/bench/" not in place:
+            if lost := min((sorted(set(keys) - written) for written in modules), key=len):
+                yield f"{place}: without {lost}"
+        elif not REPLACED.search(place):
+            of_benchmarks.update(keys)
+    named = {name for path, module in _modules(tree) if "bench" in path.parts for name in _named_in(module)}
+    yield from (f"bench: without {key}" for key in of_benchmarks - named)
+
+
+def _named_in(module):
+    """A benchmark's keys are the fields of its rows, or names such as "a.b" in a job's own figures."""
+    for node in ast.walk(module):
+        match node:
+            case ast.Constant(value=str(text)) if "\n" not in text:
+                yield from (text, *text.split("."))
+            case ast.AnnAssign(target=ast.Name(id=name)) | ast.keyword(arg=str(name)):
+                yield name
 
 
 @cache
