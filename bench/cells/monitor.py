@@ -81,9 +81,9 @@ class ReplicaMonitor:
 
         return trio.from_thread.run(ask, trio_token=self.token)
 
-    def run(self, work: Callable[[QuClient], Awaitable[object]]) -> None:
+    def run[T](self, work: Callable[[QuClient], Awaitable[T]]) -> T:
         """Run ``work`` with the client in the background thread, and wait for it.  The wait can be interrupted."""
-        trio.from_thread.run(work, self.core, trio_token=self.token)
+        return trio.from_thread.run(work, self.core, trio_token=self.token)
 
 
 @contextlib.contextmanager

@@ -12,16 +12,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Annotated, Final
+
+from msgspec import Meta
 
 from qunfs.bench.cells.target import Needs, Target
-from qunfs.bench.jobs.attacked_client import CorrectClientWorkload, open_load
+from qunfs.bench.jobs.attacked_client import CorrectClientWorkload, correct_loops
 from qunfs.bench.jobs.attackers import ATTACKS, USUAL, attacking_clients, corrupt_servers, permit_attacks
-from qunfs.bench.jobs.checks import counts_in
-from qunfs.bench.jobs.service_calls import Caller, suits_without_mount
+from qunfs.bench.jobs.checks import counts_in, require
+from qunfs.bench.jobs.protocol_job import ProtocolJob
+from qunfs.bench.jobs.service_calls import Caller, callers
 from qunfs.bench.measure.client_loop import Order
-from qunfs.bench.measure.clients import Clients, client_processes
-from qunfs.bench.measure.job import Job
+from qunfs.bench.measure.clients import Clients
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.rows import Case, Cell, Fault
 from qunfs.bench.system import scratch_name
@@ -32,7 +34,6 @@ from qunfs.protocol.model.errors import LocalError
 NONE: Final = "none"
 """The variant without attackers."""
 _COUNT_MAX: Final = 16
-_SECONDS_MAX: Final = 60
 _QUIET_DIRECTORIES: Final = 24
 _ANSWER_S: Final = 2.0
 """Timeout for status requests.  Some Byzantine replicas never reply, and flooded ones reply late."""
@@ -43,15 +44,17 @@ _SLACK_S: Final = 60.0
 
 
 @dataclass
-class Attack(Job):
+class Attack(ProtocolJob):
     """Measure correct `clients` under `attacks` (see bench attack --list) by `attackers`.  Spaces separate several."""
+
+    faults = frozenset({Fault.HEALTHY})
 
     attacks: str = ""
     """Empty for all that misbehave continuously."""
     attackers: str = "1"
     """Numbers of Byzantine clients.  Attacks by servers use b."""
-    clients: int = 2
-    seconds: float = 2.0
+    clients: Annotated[int, Meta(ge=1, le=_COUNT_MAX)] = 2
+    seconds: Annotated[float, Meta(gt=0, le=60)] = 2.0
 
     @property
     def _counts(self) -> list[int]:
@@ -67,15 +70,12 @@ class Attack(Job):
         return Needs(clients=1 + self.clients + 2 * self._counts[-1], is_used_up=True)
 
     def suits(self, cell: Cell) -> bool:
-        return suits_without_mount(cell) and cell.b != 0 and cell.fault is Fault.HEALTHY
+        return super().suits(cell) and cell.b != 0
 
     def check(self) -> None:
         for name in set(self.attacks.split()) - ATTACKS.keys():
             raise LocalError(f"{name!r} is not an attack; choose from: {', '.join(ATTACKS)}")
         counts_in(self.attackers, "attackers", _COUNT_MAX)
-        counts_in(str(self.clients), "clients", _COUNT_MAX)
-        if not 0 < self.seconds <= _SECONDS_MAX:
-            raise LocalError(f"give seconds above 0, and at most {_SECONDS_MAX}")
 
     def plan(self, b: int) -> list[tuple[str, int]]:
         """Return the attacks with their numbers of attackers.  Servers come last, since they stay Byzantine."""
@@ -92,17 +92,15 @@ class Attack(Job):
         return 1.5 * seconds, 3 * seconds
 
     def run(self, target: Target, meter: Meter) -> None:
-        if target.cell.hosts:
-            raise LocalError("attacks stay on this machine; leave out --hosts")
+        require(not target.cell.hosts, "attacks stay on this machine; leave out --hosts")
         system = target.system
         n = system.cluster.n
-        quiet: list[int] = []
 
-        async def make_quiet(core: QuClient) -> None:
-            quiet.extend([await Caller(core, n).mkdir(ROOT, scratch_name()) for _ in range(_QUIET_DIRECTORIES)])
+        async def make_quiet(core: QuClient) -> list[int]:
+            return [await Caller(core, n).mkdir(ROOT, scratch_name()) for _ in range(_QUIET_DIRECTORIES)]
 
         permit_attacks(system, readers=system.clients[-self._counts[-1] :])
-        target.servers.run(make_quiet)
+        quiet = target.servers.run(make_quiet)
         target.servers.answer_seconds_max = _ANSWER_S
         plan = self.plan(system.cluster.b)
         for number, (attack, count) in enumerate(plan, 1):
@@ -132,17 +130,16 @@ class Attack(Job):
     ) -> Iterator[Clients]:
         """Start new correct clients, let them use their objects once, and then begin the attack."""
         system = target.system
-        cluster = system.cluster
         kind = ATTACKS.get(attack)
         begun = target.scratch / f"begun-{counter}"
         if kind and kind.by_servers:
             corrupt_servers(system, kind, begun)
             target.servers.ask()  # This waits until the restarted servers are reachable.
-        openers = [
-            partial(open_load, cluster.directory, name, counter, counter + rank * cluster.n, quiet if rank == 1 else ())
-            for rank, name in enumerate(system.clients[1 : 1 + self.clients], 1)
+        each = [
+            partial(correct_loops, counter, counter + rank * system.cluster.n, quiet if rank == 1 else ())
+            for rank in range(1, 1 + self.clients)
         ]
-        with client_processes(openers, target.scratch) as clients, ExitStack() as stack:
+        with callers(target, *each) as clients, ExitStack() as stack:
             begun.touch()
             if kind and not kind.by_servers:
                 names = system.clients[-count:] if kind.by_readers else system.clients[1 + self.clients :][:count]

@@ -1,20 +1,19 @@
 """What the correct clients do during an attack."""
 
 import time
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
 from enum import StrEnum
 from itertools import cycle
-from pathlib import Path
 from typing import Final
 
 from qunfs.bench.jobs import postmark_trace
 from qunfs.bench.jobs.counter_calls import loop_of
 from qunfs.bench.jobs.direct_postmark import PostmarkReplayer
-from qunfs.bench.jobs.service_calls import Caller, open_caller, require_ok
-from qunfs.bench.measure.client_loop import Load, Operation
+from qunfs.bench.jobs.service_calls import Caller, Loops
+from qunfs.bench.measure.client_loop import Operation
 from qunfs.bench.system import scratch_name
 from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.replica.read_leases import QUIET_S
 
 _FILES: Final = 50
@@ -39,32 +38,31 @@ class CorrectClientWorkload(StrEnum):
         return f"before {self}"
 
 
-@asynccontextmanager
-async def open_load(cluster: Path, client: str, contested: int, own: int, quiet: Sequence[int]) -> AsyncIterator[Load]:
+async def correct_loops(contested: int, own: int, quiet: Sequence[int], caller: Caller) -> Loops:
     """Prepare the workloads on two counters.  Only a client with ``quiet`` directories has FILES and QUIET."""
-    async with open_caller(cluster, client) as caller:
-        increment = loop_of(caller.core, own, "increment")
-        works = {
-            CorrectClientWorkload.CONTESTED: loop_of(caller.core, contested, "increment"),
-            CorrectClientWorkload.OWN: increment,
-        }
-        for use in works.values():
-            await use()
-        if quiet:
-            works[CorrectClientWorkload.QUIET] = _with_changes(caller, quiet, increment)
-        loops = {name: [operation] for work, operation in works.items() for name in (work, work.warm_up)}
-        # PostMark cannot go on after a cancelled transaction, so its warm-up has files of its own.
-        for name in (CorrectClientWorkload.FILES, CorrectClientWorkload.FILES.warm_up) if quiet else ():
-            loops[name] = [await _transactions(caller)]
-        yield Load(loops, [caller.core])
+    increment = loop_of(caller.core, own, "increment")
+    works = {
+        CorrectClientWorkload.CONTESTED: loop_of(caller.core, contested, "increment"),
+        CorrectClientWorkload.OWN: increment,
+    }
+    for use in works.values():
+        await use()
+    if quiet:
+        works[CorrectClientWorkload.QUIET] = _with_changes(caller, quiet, increment)
+    loops = {name: [operation] for work, operation in works.items() for name in (work, work.warm_up)}
+    # PostMark cannot go on after a cancelled transaction, so its warm-up has files of its own.
+    for name in (CorrectClientWorkload.FILES, CorrectClientWorkload.FILES.warm_up) if quiet else ():
+        loops[name] = [await _transactions(caller)]
+    return loops
 
 
 async def _transactions(caller: Caller) -> Operation:
     """Create PostMark's initial files, and return a function that runs the next transaction."""
     replayer = PostmarkReplayer(caller.core, caller.n)
     # The service chooses ids at random.  This one makes clients ask the first servers, which are those that may lie.
-    while await replayer.enter(scratch_name().encode()) % caller.n:
+    while (directory := await caller.mkdir(ROOT, scratch_name())) % caller.n:
         pass
+    replayer.directory = directory
     batches = postmark_trace.endless(_FILES)
 
     async def transaction() -> None:
@@ -83,8 +81,7 @@ def _with_changes(caller: Caller, directories: Sequence[int], increment: Operati
     async def operation() -> None:
         nonlocal due
         if time.monotonic() >= due:
-            changed = await caller.service.setattr(caller.credentials, next(turns), sattr3(mode=0o755))
-            require_ok(changed.status, "SETATTR")
+            await caller.call(caller.service.setattr, next(turns), sattr3(mode=0o755))
             # Replicas grant a read lease only on an object that has been unchanged for QUIET_S.  At this pace, each
             # directory stays unchanged for a little longer than that.
             due = time.monotonic() + 1.2 * QUIET_S / len(directories)

@@ -69,13 +69,9 @@ def value_of(servers: ReplicaMonitor, counter: int) -> int:
 
 
 def _add(servers: ReplicaMonitor, counter: int, step: int) -> int:
-    values: list[int] = []
-
-    async def add(core: QuClient) -> None:
+    async def add(core: QuClient) -> int:
         with trio.move_on_after(_RESET_TIMEOUT_S):
-            values.append(msgpack.unpackb(await core.update(increment_of(counter, step))))
-            return
+            return int(msgpack.unpackb(await core.update(increment_of(counter, step))))
         raise LocalError(f"counter {counter} could not be claimed or reset: the servers do not reply")
 
-    servers.run(add)
-    return values[0]
+    return servers.run(add)

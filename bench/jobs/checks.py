@@ -1,6 +1,5 @@
 """Checks of a job's fields, and of the files that it has created."""
 
-import math
 import os
 from pathlib import Path
 from typing import Annotated
@@ -15,6 +14,15 @@ from qunfs.protocol.model.errors import LocalError
 Count = Annotated[int, Meta(ge=1, le=10**9)]
 Natural = Annotated[int, Meta(ge=0, le=10**9)]
 Amount = Annotated[float, Meta(ge=0, le=10**9)]
+ClientCount = Annotated[int, Meta(ge=1, le=1024)]
+Seconds = Annotated[float, Meta(gt=0, le=3600)]
+WarmUp = Annotated[float, Meta(ge=0, le=600)]
+
+
+def require(condition: object, remedy: str) -> None:
+    """Raise LocalError unless a condition holds."""
+    if not condition:
+        raise LocalError(remedy)
 
 
 def counts_in(text: str, field: str, most: int) -> list[int]:
@@ -22,12 +30,6 @@ def counts_in(text: str, field: str, most: int) -> list[int]:
     if not text.split() or not all(word.isdecimal() and 1 <= int(word) <= most for word in text.split()):
         raise LocalError(f"{field}={text}: give from 1 to {most}")
     return sorted({*map(int, text.split())})
-
-
-def require_times(seconds: float, warm_up: float) -> None:
-    """Raise LocalError unless these are lengths of a run and its warm-up."""
-    if not (0 < seconds < math.inf and 0 <= warm_up < math.inf):
-        raise LocalError("give seconds above 0, and a warm_up of 0 or more")
 
 
 def require_replicated(target: Target) -> None:

@@ -10,12 +10,14 @@ from typing import Any, Final
 
 from qunfs.bench.cells.target import Needs, Target
 from qunfs.bench.jobs.borrowed_counters import scratch_counters, value_of
-from qunfs.bench.jobs.counter_calls import increment_of, loop_of
+from qunfs.bench.jobs.checks import ClientCount, Natural, Seconds, WarmUp
+from qunfs.bench.jobs.counter_calls import CounterOperation, increment_of, loop_of
+from qunfs.bench.jobs.protocol_job import ProtocolJob
 from qunfs.bench.measure.client_loop import Load, Order, connected
 from qunfs.bench.measure.clients import PROGRAM, Clients, Opener, client_processes
-from qunfs.bench.measure.job import Job, Run
+from qunfs.bench.measure.job import Run
 from qunfs.bench.measure.meter import Meter, per
-from qunfs.bench.rows import Case, Cell, Kind, Scalar
+from qunfs.bench.rows import Case, Kind, Scalar
 from qunfs.client.driver.client import open_client
 from qunfs.cluster import load
 from qunfs.objects import REGISTRY
@@ -30,28 +32,6 @@ _SLICE_ALONE_S: Final = 0.015
 _SLICE_S: Final = 0.05
 
 
-class ProtocolJob(Job):
-    """A job whose own clients talk to the servers."""
-
-    kinds = frozenset({Kind.QUNFS})
-
-    def suits(self, cell: Cell) -> bool:
-        # Only mounts are behind the delay line, obey simulated clocks, and have options.
-        return super().suits(cell) and not (cell.delay_line or cell.prediction or cell.also)
-
-
-def require(condition: object, remedy: str) -> None:
-    """Raise LocalError unless a condition on a job's fields holds."""
-    if not condition:
-        raise LocalError(remedy)
-
-
-def check_loops(operation: str, seconds: float, warm_up: float) -> None:
-    """Raise LocalError unless these fields describe loops on counters."""
-    require(operation in ("increment", "fetch"), f"{operation!r} is not an operation: choose increment or fetch")
-    require(0 < seconds <= 3600 and 0 <= warm_up <= 600, "give up to 3600 seconds, and a warm_up of 0 to 600")
-
-
 @dataclass
 class Counter(ProtocolJob):
     """Clients that increment or fetch counters, each as fast as it can."""
@@ -59,23 +39,18 @@ class Counter(ProtocolJob):
     kinds = frozenset({Kind.QUNFS, Kind.PBFT})
     shows_stall = True
 
-    clients: int = 1
-    operation: str = "increment"
-    seconds: float = 2.0
-    warm_up: float = 0.5
+    clients: ClientCount = 1
+    operation: CounterOperation = "increment"
+    seconds: Seconds = 2.0
+    warm_up: WarmUp = 0.5
     separate: bool = False
     """True if each client has its own name and connections.  Otherwise those of a process share them."""
-    processes: int = 0
+    processes: Natural = 0
     """Number of client processes, or 0 for as few as :data:`LOOPS_PER_PROCESS` allows."""
-    counters: int = 0
+    counters: Natural = 0
     """Number of counters that the clients share, or 0 to give each its own."""
     uncached: bool = False
     """True if a client forgets the counter's histories before each increment."""
-
-    @property
-    def program(self) -> str:
-        """The module that the client processes run."""
-        return PROGRAM
 
     @property
     def process_count(self) -> int:
@@ -107,11 +82,6 @@ class Counter(ProtocolJob):
     def needs(self) -> Needs:
         return Needs(clients=max(Needs().clients, 1 + self.connections))
 
-    def check(self) -> None:
-        check_loops(self.operation, self.seconds, self.warm_up)
-        require(1 <= self.clients <= 1024, "give 1 to 1024 clients")
-        require(self.processes >= 0 and self.counters >= 0, "give 0 or more processes and counters")
-
     def ids(self, n: int, above: int = FIRST_COUNTER) -> list[int]:
         """Return each client's counter.  Neighbours share one, and run in different processes if there are several."""
         count = min(self.clients, self.counters or self.clients)
@@ -131,13 +101,13 @@ class Counter(ProtocolJob):
         return [partial(opener, names[first::step], ids[first::step]) for first in range(step)]
 
     @contextmanager
-    def started(self, target: Target) -> Iterator[tuple[Clients, list[int]]]:
-        """Yield the client processes and their counters, which are borrowed if the cluster is a user's."""
+    def started(self, target: Target, program: str = PROGRAM) -> Iterator[tuple[Clients, list[int]]]:
+        """Yield the processes of a client program and their counters, which are borrowed if the cluster is a user's."""
         ids_above = partial(self.ids, target.servers.n)
         is_ours = target.system.is_temporary
         with nullcontext(FIRST_COUNTER) if is_ours else scratch_counters(target.servers, ids_above) as first:
             ids = ids_above(first)
-            with client_processes(self.openers(target, ids), target.scratch, program=self.program) as clients:
+            with client_processes(self.openers(target, ids), target.scratch, program=program) as clients:
                 yield clients, ids
 
     def run(self, target: Target, meter: Meter) -> None:
@@ -170,9 +140,6 @@ class CounterSlices(ProtocolJob):
     @property
     def needs(self) -> Needs:
         return Counter(self.clients).needs
-
-    def check(self) -> None:
-        Counter(self.clients).check()
 
     @contextmanager
     def start(self, target: Target) -> Iterator[Run]:

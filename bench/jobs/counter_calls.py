@@ -1,6 +1,7 @@
 """The operations on counter objects."""
 
 import os
+from typing import Literal
 
 from qunfs.bench.measure.client_loop import Operation
 from qunfs.client.driver.client import QuClient
@@ -8,6 +9,8 @@ from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.packing import pack
+
+type CounterOperation = Literal["increment", "fetch"]
 
 
 def increment_of(counter: int, step: int | None = None) -> Call:

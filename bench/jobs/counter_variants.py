@@ -7,10 +7,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from qunfs.bench.cells.target import Needs, Target
-from qunfs.bench.jobs.counter import Counter, require
+from qunfs.bench.jobs.checks import require
+from qunfs.bench.jobs.counter import Counter
 from qunfs.bench.measure.client_loop import Order
+from qunfs.bench.measure.clients import PROGRAM
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.rows import Case, Cell, Fault, Kind
+from qunfs.bench.rows import Case, Fault, Kind
+from qunfs.host.processes import SERVE
 
 _PATCHED: Final = "qunfs.bench.jobs.hypothetical"
 VARIANTS: Final = frozendict(
@@ -30,15 +33,12 @@ class CounterVariant(Counter):
     """Increments with one feature of the protocol changed, in pure Python."""
 
     kinds = frozenset({Kind.QUNFS})
+    faults = frozenset({Fault.HEALTHY})
 
     variant: str = "Q/U"
 
     def __post_init__(self) -> None:
         self.uncached |= self.variant == "uncached OHS"
-
-    @property
-    def program(self) -> str:
-        return f"{_PATCHED} client {VARIANTS[self.variant][1]}"
 
     @property
     def case(self) -> Case:
@@ -47,18 +47,14 @@ class CounterVariant(Counter):
 
     @property
     def needs(self) -> Needs:
-        arguments = ("--assume", VARIANTS[self.variant][0])
-        return replace(super().needs, module=f"{_PATCHED} replica", arguments=arguments, is_temporary=True)
-
-    def suits(self, cell: Cell) -> bool:
-        return super().suits(cell) and cell.fault is Fault.HEALTHY
+        module = f"{_PATCHED} {VARIANTS[self.variant][0]} {SERVE}"
+        return replace(super().needs, module=module, is_temporary=True)
 
     def check(self) -> None:
-        super().check()
         require(self.variant in VARIANTS, f"{self.variant!r} is not a variant: choose from {', '.join(VARIANTS)}")
 
     def run(self, target: Target, meter: Meter) -> None:
         # The monitor is an ordinary client, which cannot read counters from replicas with other authenticators.
-        with self.started(target) as (clients, _):
+        with self.started(target, f"{_PATCHED} {VARIANTS[self.variant][1]} {PROGRAM}") as (clients, _):
             timed, _ = clients.run(meter, Order(self.seconds), self.warm_up)
         timed.projected_from = "all"

@@ -15,16 +15,16 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from qunfs.bench.cells.target import Needs, Target
-from qunfs.bench.jobs.checks import counts_in, require_names, require_times
+from qunfs.bench.jobs.checks import ClientCount, Seconds, WarmUp, counts_in, require_names, require_replicated
+from qunfs.bench.jobs.protocol_job import ProtocolJob
 from qunfs.bench.measure.client_loop import Load, Operation, Order
-from qunfs.bench.measure.clients import Opener, client_processes
+from qunfs.bench.measure.clients import client_processes
 from qunfs.bench.measure.job import Job
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.rows import FUSE, Case, Cell, significant
 from qunfs.bench.system import scratch_name
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.errors import LocalError
-lazy from qunfs.bench.jobs.service_calls import open_caller, suits_without_mount
+lazy from qunfs.bench.jobs.service_calls import Caller, Loops, callers
 
 CLIENTS_MAX: Final = 1024
 _HOLD_S: Final = 0.001
@@ -37,10 +37,10 @@ _PAUSES_S: Final = {"lock": 0.0, "lock-pause": 0.02}
 class Creates(Job):
     """Create files in one directory with `clients` processes on a mount, or with `direct` loops without one."""
 
-    clients: int = 4
+    clients: ClientCount = 4
     direct: bool = False
-    seconds: float = 3.0
-    warm_up: float = 0.5
+    seconds: Seconds = 3.0
+    warm_up: WarmUp = 0.5
 
     @property
     def case(self) -> Case:
@@ -52,24 +52,18 @@ class Creates(Job):
         return Needs(is_temporary=self.direct)
 
     def suits(self, cell: Cell) -> bool:
-        return suits_without_mount(cell) if self.direct else super().suits(cell)
-
-    def check(self) -> None:
-        counts_in(str(self.clients), "clients", CLIENTS_MAX)
-        require_times(self.seconds, self.warm_up)
+        return ProtocolJob().suits(cell) if self.direct else super().suits(cell)
 
     def run(self, target: Target, meter: Meter) -> None:
         name = scratch_name()
         with ExitStack() as stack:
-            openers: list[Opener]
             if self.direct:
-                system = target.system
-                openers = [partial(_open_direct, system.cluster.directory, system.clients[-1], name, self.clients)]
+                clients = stack.enter_context(callers(target, partial(_direct, name, self.clients)))
             else:
                 tops = stack.enter_context(target.mounted())
                 (tops[0] / name).mkdir()
-                openers = [partial(_open_mounted, tops[rank % len(tops)] / name) for rank in range(self.clients)]
-            clients = stack.enter_context(client_processes(openers, target.scratch))
+                openers = [partial(_opened, tops[rank % len(tops)] / name) for rank in range(self.clients)]
+                clients = stack.enter_context(client_processes(openers, target.scratch))
             clients.run(meter, Order(self.seconds), self.warm_up)
         with target.mounted(1) as (top,):
             require_names(top / name, clients.done)
@@ -81,8 +75,8 @@ class Mounts(Job):
 
     contents: ClassVar[str] = "replicated"
     clients: str = "4"
-    seconds: float = 3.0
-    warm_up: float = 0.5
+    seconds: Seconds = 3.0
+    warm_up: WarmUp = 0.5
 
     @property
     def _counts(self) -> list[int]:
@@ -99,11 +93,9 @@ class Mounts(Job):
 
     def check(self) -> None:
         counts_in(self.clients, "clients", CLIENTS_MAX)
-        require_times(self.seconds, self.warm_up)
 
     def run(self, target: Target, meter: Meter) -> None:
-        if target.cell.contents == "local":
-            raise LocalError("this job needs --contents replicated")
+        require_replicated(target)
         most = self._counts[-1]
         name = scratch_name()
         # Each load has its own directory or file, whose name is also that of its loops.
@@ -115,7 +107,7 @@ class Mounts(Job):
             for load, (operation, _) in loads.items():
                 (Path.mkdir if operation == "create" else Path.touch)(home / load)
             openers = [
-                partial(_open_one_of_many, top / name, [(load, op) for load, (op, k) in loads.items() if rank < k])
+                partial(_opened, top / name, [(load, op) for load, (op, k) in loads.items() if rank < k])
                 for rank, top in enumerate(tops)
             ]
             with client_processes(openers, target.scratch) as clients:
@@ -140,37 +132,26 @@ def _creating(directory: Path) -> Operation:
     return create
 
 
-def _locking(path: Path, pause_s: float) -> Operation:
+def _locking(path: Path, operation: str) -> Operation:
     descriptor = os.open(path, os.O_RDWR)
 
     async def lock() -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         time.sleep(_HOLD_S)  # noqa: ASYNC251
         fcntl.flock(descriptor, fcntl.LOCK_UN)
-        if pause_s:
+        if pause_s := _PAUSES_S[operation]:
             time.sleep(pause_s)  # noqa: ASYNC251
 
     return lock
 
 
 @asynccontextmanager
-async def _open_mounted(directory: Path) -> AsyncIterator[Load]:
-    yield Load([_creating(directory)])
+async def _opened(home: Path, loads: Sequence[tuple[str, str]] = (("", "create"),)) -> AsyncIterator[Load]:
+    """Yield a loop for each pair of a name below ``home`` and an operation.  By default, create files in ``home``."""
+    yield Load({name: [_creating(home / name) if op == "create" else _locking(home / name, op)] for name, op in loads})
 
 
-@asynccontextmanager
-async def _open_one_of_many(home: Path, loads: Sequence[tuple[str, str]]) -> AsyncIterator[Load]:
-    yield Load(
-        {
-            load: [_creating(home / load) if operation == "create" else _locking(home / load, _PAUSES_S[operation])]
-            for load, operation in loads
-        }
-    )
-
-
-@asynccontextmanager
-async def _open_direct(cluster: Path, client: str, name: str, loops: int) -> AsyncIterator[Load]:
+async def _direct(name: str, loops: int, caller: Caller) -> Loops:
     numbers = itertools.count()
-    async with open_caller(cluster, client) as caller:
-        home = await caller.mkdir(ROOT, name)
-        yield Load([lambda: caller.create(home, str(next(numbers)))] * loops, [caller.core])
+    home = await caller.mkdir(ROOT, name)
+    return {"": [lambda: caller.create(home, str(next(numbers)))] * loops}

@@ -1,32 +1,24 @@
 """Replicas and clients with a protocol feature patched out, to measure that feature's cost (paper, Figure 5).
 
-Run ``python -m qunfs.bench.jobs.hypothetical replica DIR --server I --assume KIND`` and ``... client KIND
-DIR``.  They monkey-patch the protocol, so both sides restart themselves as pure Python.
+Run ``python -m qunfs.bench.jobs.hypothetical KIND MODULE ARGUMENTS``.  It restarts itself as pure Python, patches
+the protocol, and runs the module.
 
 An *authenticator* is the vector of MACs, one for each server, with which a replica vouches for its history of an
 object.
 """
 
-import argparse
-import logging
 import os
 import random
+import runpy
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Any, Final
 
 from qunfs import native
-from qunfs.cluster import load as load_cluster
-from qunfs.protocol.model.errors import LocalError
 
-# These must be lazy, because most of them depend on the MAC size, which `assume` changes first.
-lazy from qunfs.bench.measure import client_loop
-lazy from qunfs.cli.main import plain_errors
-lazy from qunfs.host import processes
+# These must be lazy, because the client depends on the MAC size, which may be patched first.
 lazy from qunfs.protocol.client.server_choice import ServerSuspicion
 lazy from qunfs.protocol.model import authenticator
-lazy from qunfs.server import restarts
 
 
 def _free_authenticators(mac_bytes: int) -> None:
@@ -103,51 +95,14 @@ ASSUMPTIONS: Final[Mapping[str, Callable[[], None]]] = {
     "no-authenticators": lambda: _free_authenticators(1),
     "random-quorums": _random_quorums,
 }
-"""Map from ``--assume`` value to the function that patches the protocol.
+"""Map from KIND to the function that patches the protocol.
 
 "no-authenticators" still uses one byte per MAC, because an empty vector would be treated as missing.
 """
 
 
-def assume(kind: str) -> None:
-    """Apply the patch ``kind`` to this process.  Raises LocalError if unpatchable compiled code is in use."""
-    if native.active():
-        raise LocalError("protocol variants run as pure Python only: set QUNFS_PURE=1")
-    ASSUMPTIONS[kind]()
-
-
-def _replica(options: argparse.Namespace) -> int:
-    logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    assume(options.assume)
-    cluster = load_cluster(options.directory)
-    cluster.data_directory(options.server)
-    with processes.registered(cluster, options.server):
-        return restarts.run(cluster, options.server, durability=options.durability)
-
-
-def _client(options: argparse.Namespace) -> int:
-    assume(options.assume)
-    return client_loop.main()
-
-
-def main() -> int:
-    """Run a replica until SIGTERM, or run a client process.  Return the exit code."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    roles = parser.add_subparsers(dest="role", required=True)
-    replica = roles.add_parser("replica", help="run a replica")
-    replica.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory")
-    replica.add_argument("--server", type=int, required=True, metavar="I", help="the replica's number")
-    replica.add_argument("--durability", choices=("sync", "async"), default="async")
-    replica.add_argument("--assume", choices=ASSUMPTIONS, default="nothing", help="the protocol change to apply")
-    client = roles.add_parser("client", help="run a client process of the counter benchmark")
-    client.add_argument("assume", choices=ASSUMPTIONS, help="the protocol change to apply")
-    client.add_argument("directory", type=Path, metavar="DIR", help="the directory of its log")
-    options = parser.parse_args()
-    if native.active():
-        os.execve(sys.executable, sys.orig_argv, {**os.environ, native.PURE: "1"})  # noqa: S606
-    with plain_errors("qunfs", 1):
-        return _replica(options) if options.role == "replica" else _client(options)
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    if native.active():  # Compiled code would ignore the patch.
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, native.PURE: "1"})  # noqa: S606
+    ASSUMPTIONS[sys.argv.pop(1)]()
+    runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)

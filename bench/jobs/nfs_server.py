@@ -6,54 +6,40 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Annotated, Final, Literal
 
-from qunfs.bench.cells.target import Needs, Target
+from msgspec import Meta
+
+from qunfs.bench.cells.target import Target
 from qunfs.bench.jobs.background import in_background
-from qunfs.bench.jobs.checks import counts_in, require_names, require_times
+from qunfs.bench.jobs.checks import Seconds, WarmUp, require_names
 from qunfs.bench.jobs.nfs_client import NfsClient
+from qunfs.bench.jobs.protocol_job import ProtocolJob
 from qunfs.bench.measure.client_loop import Load, Order
 from qunfs.bench.measure.clients import client_processes
-from qunfs.bench.measure.job import Job
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.measure.usage import cpu_s
-from qunfs.bench.rows import Case, Cell
+from qunfs.bench.rows import Case
 from qunfs.bench.system import command_line, scratch_name
-from qunfs.protocol.model.errors import LocalError
-lazy from qunfs.bench.jobs.service_calls import suits_without_mount
 
 _LOOPBACK: Final = "127.0.0.1"
-_CLIENTS_MAX: Final = 256
 _SETTLING_CREATES: Final = 32
 """Enough for the server to acquire its lease and use delegations from the start of the run."""
 
 
 @dataclass
-class NfsServer(Job):
+class NfsServer(ProtocolJob):
     """Let `clients` NFS clients repeat the `operation` create or getattr through qunfs nfs."""
 
-    operation: str = "create"
-    clients: int = 1
-    seconds: float = 2.0
-    warm_up: float = 0.2
+    operation: Literal["create", "getattr"] = "create"
+    clients: Annotated[int, Meta(ge=1, le=256)] = 1
+    seconds: Seconds = 2.0
+    warm_up: WarmUp = 0.2
 
     @property
     def case(self) -> Case:
         count = self.clients
         return Case(workload="nfs-server", operation=self.operation, variant="nfs", clients=count, processes=count)
-
-    @property
-    def needs(self) -> Needs:
-        return Needs(is_temporary=True)
-
-    def suits(self, cell: Cell) -> bool:
-        return suits_without_mount(cell)
-
-    def check(self) -> None:
-        if self.operation not in ("create", "getattr"):
-            raise LocalError(f"operation={self.operation}: give create or getattr")
-        counts_in(str(self.clients), "clients", _CLIENTS_MAX)
-        require_times(self.seconds, self.warm_up)
 
     def run(self, target: Target, meter: Meter) -> None:
         system = target.system

@@ -8,12 +8,13 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.cells.target import Needs, Target
-from qunfs.bench.jobs.counter import Counter, ProtocolJob, require
+from qunfs.bench.cells.target import Target
+from qunfs.bench.jobs.checks import ClientCount, Seconds, WarmUp, require
+from qunfs.bench.jobs.protocol_job import ProtocolJob
 from qunfs.bench.measure.client_loop import Load, Order
 from qunfs.bench.measure.clients import client_processes
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.rows import Case, Cell, Fault
+from qunfs.bench.rows import Case, Fault
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import load
 from qunfs.registers.variants import Variant, all_variants
@@ -33,25 +34,19 @@ def _variants(f: int) -> dict[str, Variant]:
 class Registers(ProtocolJob):
     """Reads and writes of registers.  A "first read" checks the writer's signature, and a "read" has done so before."""
 
+    faults = frozenset({Fault.HEALTHY})
+
     variant: str = ""
     """One protocol of :mod:`qunfs.registers.variants`, or empty for all."""
-    clients: int = 1
-    seconds: float = 0.5
-    warm_up: float = 0.1
+    clients: ClientCount = 1
+    seconds: Seconds = 0.5
+    warm_up: WarmUp = 0.1
 
     @property
     def case(self) -> Case:
         return Case(workload="registers", operation="write", variant=self.variant or "normal", clients=self.clients)
 
-    @property
-    def needs(self) -> Needs:
-        return Needs(is_temporary=True)
-
-    def suits(self, cell: Cell) -> bool:
-        return super().suits(cell) and cell.fault is Fault.HEALTHY
-
     def check(self) -> None:
-        Counter(self.clients, seconds=self.seconds, warm_up=self.warm_up).check()
         known = _variants(1)
         require(self.variant in ("", *known), f"{self.variant!r} is not a variant: choose from {', '.join(known)}")
 

@@ -7,14 +7,16 @@ serves no requests, because it is pruning old versions or writing a checkpoint.
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 lazy import psutil
 
-from qunfs.bench.cells.monitor import observed
 from qunfs.bench.cells.target import Target
-from qunfs.bench.jobs.room_files import LOOPS, FileWorkload, holding_client
+from qunfs.bench.jobs.room_files import LOOPS, open_files
 from qunfs.bench.jobs.whole_cluster import WholeClusterJob, restart
+from qunfs.bench.measure.client_loop import Order
+from qunfs.bench.measure.clients import client_processes
 from qunfs.bench.measure.meter import Meter, per
 from qunfs.bench.rows import Case, significant
 from qunfs.bench.system import run_command
@@ -46,27 +48,22 @@ class Room(WholeClusterJob):
 
     def run(self, target: Target, meter: Meter) -> None:
         system = target.system
-        with observed(system, holding_client(system.cluster, system.clients[1])) as holder:
-            files = FileWorkload(holder)
+        opener = partial(open_files, system.cluster.directory, system.clients[1], self.removed, self.files)
+        with client_processes([opener], target.scratch) as client:
             empty = self._compacted(target, meter)
-            files.make(self.removed, False, lambda done: meter.progress(f"{done:,} files made and removed"))
+            client.untimed(Order(loops="removed"), lambda done: meter.progress(f"making and removing files: {done}"))
             buried = self._compacted(target, meter)
-            files.make(self.files, True, lambda done: meter.progress(f"{done:,} of {self.files:,} files made"))
+            client.untimed(Order(loops="live"), lambda done: meter.progress(f"making files: {done} of {self.files:,}"))
             filled = _statuses(target)
             filled_mb, _ = _memory_mb(target)
             compacted = self._compacted(target, meter)
-            restart(system, range(holder.n))  # Replicas report their longest stall since they started.
-            meter.progress(f"load for {self.seconds:g} s")
-            with meter.timed() as timed:
-                before_s = time.process_time()
-                timed.latencies_ns = files.churn(self.seconds)
-                timed.client_cpu_s = time.process_time() - before_s
+            restart(system, range(target.servers.n))  # Replicas report their longest stall since they started.
+            timed, _ = client.run(meter, Order(self.seconds, loops="churn"))
             loaded = _statuses(target)
             loaded_mb, mapped_mb = _memory_mb(target)
-        timed.operations = len(timed.latencies_ns)
         figures = {
-            "bytes for a live file": _grown_bytes(buried, compacted) / (self.files * holder.q),
-            "bytes for a buried file": _grown_bytes(empty, buried) / (self.removed * holder.q),
+            "bytes for a live file": _grown_bytes(buried, compacted) / (self.files * target.servers.q),
+            "bytes for a buried file": _grown_bytes(empty, buried) / (self.removed * target.servers.q),
             "disk without files, MB": _maximum(empty, "bytes_on_disk") / 1e6,
             "disk after filling, MB": _maximum(filled, "bytes_on_disk") / 1e6,
             "disk after compact, MB": _maximum(compacted, "bytes_on_disk") / 1e6,

@@ -10,28 +10,25 @@ That increment is the part "first", and a further one is "again".  The client re
 """
 
 import time
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import cycle
-from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import trio
+from msgspec import Meta
 
 from qunfs.admin.health.status_queries import answers_of
 from qunfs.bench.cells.launcher import LocalLauncher
 from qunfs.bench.cells.target import Needs, Target
-from qunfs.bench.jobs.counter import ProtocolJob, require
+from qunfs.bench.jobs.checks import require
 from qunfs.bench.jobs.counter_calls import increment_of, loop_of
-from qunfs.bench.measure.client_loop import Load, Order
-from qunfs.bench.measure.clients import client_processes
+from qunfs.bench.jobs.protocol_job import ProtocolJob
+from qunfs.bench.jobs.service_calls import Caller, Loops, callers
+from qunfs.bench.measure.client_loop import Order
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.rows import Case, Cell, Fault
-from qunfs.client.driver.client import QuClient, open_client
-from qunfs.cluster import load
-from qunfs.objects import REGISTRY
 from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
 
@@ -45,7 +42,9 @@ _WAIT_SECONDS_MAX: Final = 60.0
 class Sync(ProtocolJob):
     """Increments that make a replica catch up, or that repair incomplete updates."""
 
-    count: int = 200
+    faults = frozenset({Fault.HEALTHY})
+
+    count: Annotated[int, Meta(ge=1, le=2000)] = 200
     """Number of counters."""
     repair: bool = False
     """True for inline repair, and False for object sync."""
@@ -61,19 +60,15 @@ class Sync(ProtocolJob):
 
     def suits(self, cell: Cell) -> bool:
         """Return whether the job may stop a server of a cell, on this machine."""
-        return super().suits(cell) and cell.fault is Fault.HEALTHY and cell.t != 0 and not cell.hosts
-
-    def check(self) -> None:
-        require(1 <= self.count <= 2000, "give a count of 1 to 2000")
+        return super().suits(cell) and cell.t != 0 and not cell.hosts
 
     def run(self, target: Target, meter: Meter) -> None:
         system = target.system
         n, q = system.cluster.n, system.cluster.quorums.q
         ids = [(FIRST_COUNTER // n + 1 + i) * n for i in range(self.count)]
-        openers = [partial(_opened, system.cluster.directory, system.clients[-1], ids)]
         launcher = LocalLauncher(system, self.needs.module, ())
         stopped = range(q - 1, n) if self.repair else [_LATE]
-        with client_processes(openers, target.scratch) as clients:
+        with callers(target, partial(_loops, ids)) as clients:
             # A replica that has missed this increment could not stand in for a slow one, and a repair would then need a
             # barrier.
             clients.ask(_increment_all, ids, self.repair)
@@ -88,30 +83,23 @@ class Sync(ProtocolJob):
         while not all(status and "stage" not in status and not status["unreached"] for status in target.statuses()):
             require(time.monotonic() < end, f"the restarted replicas do not serve after {_WAIT_SECONDS_MAX:.0f} s")
             time.sleep(_POLL_S)
-        with client_processes(openers, target.scratch) as clients:
+        with callers(target, partial(_loops, ids)) as clients:
             for part in ("first", "again"):
                 clients.run(meter, Order(count=self.count), part=part)
 
 
-@dataclass(kw_only=True)
-class _Connected(Load):
-    core: QuClient
+async def _loops(ids: Sequence[int], caller: Caller) -> Loops:
+    increments = cycle([loop_of(caller.core, counter, "increment", uncached=True) for counter in ids])
+    return {"": [lambda: next(increments)()]}
 
 
-@asynccontextmanager
-async def _opened(directory: Path, name: str, ids: Sequence[int]) -> AsyncIterator[Load]:
-    async with open_client(load(directory), name, REGISTRY) as core:
-        increments = cycle([loop_of(core, counter, "increment", uncached=True) for counter in ids])
-        yield _Connected([lambda: next(increments)()], [core], core=core)
-
-
-async def _increment_all(client: _Connected, ids: Sequence[int], at_everyone: bool) -> None:
+async def _increment_all(client: Caller, ids: Sequence[int], at_everyone: bool) -> None:
     async with trio.open_nursery() as nursery:
         for counter in ids:
             nursery.start_soon(client.core.update, replace(increment_of(counter), everyone=at_everyone))
 
 
-async def _leave_partial(client: _Connected, ids: Sequence[int], running: Sequence[int]) -> None:
+async def _leave_partial(client: Caller, ids: Sequence[int], running: Sequence[int]) -> None:
     """Begin an update of each counter, and cancel them when the running replicas, less than a quorum, have them."""
 
     async def accepted() -> list[int]:

@@ -1,9 +1,4 @@
-"""The program of every client process.  :mod:`qunfs.bench.measure.clients` starts and controls it.
-
-Its standard input is a socket to the parent.  The first message is an *opener*: a job's async context manager with its
-arguments, which connects and yields a :class:`Load`.  Each further message is an async function to call with that load,
-usually :func:`run_loops`.  A *closed loop* starts its next operation as soon as the previous one completes.
-"""
+"""The loops that a client process runs.  A *closed loop* starts its next operation as soon as one completes."""
 
 import math
 import resource
@@ -16,14 +11,12 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from dataclasses import dataclass, field
 from functools import cache
 from multiprocessing.connection import Connection
-from typing import Any, Final, Literal, Protocol
+from typing import Any, Final, Protocol
 
 import trio
 
-from qunfs.base import garbage_collection
-from qunfs.base.exception_groups import main_error
 from qunfs.host.processes import raise_descriptor_limit
-from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.errors import LocalError
 
 STUCK_S: Final = 30.0
 """Seconds without a completed operation, after the end of a run's time, at which the others count as stuck."""
@@ -154,45 +147,11 @@ async def connected[ClientT](
 
 def progress(text: str) -> None:
     """Show a line of progress.  It also tells the parent that a long step has not hung."""
-    if _parent.cache_info().currsize:  # Loops also run in processes that have no such parent.
-        _send("progress", text)
+    if parent.cache_info().currsize:  # Loops also run in processes that have no such parent.
+        parent().send(("progress", text))
 
 
 @cache
-def _parent() -> Connection[Any, Any]:
+def parent() -> Connection[Any, Any]:
+    """Return the connection to the benchmark.  It takes pairs of "progress", "result" or "error", and a value."""
     return Connection(sys.stdin.fileno())
-
-
-def _send(kind: Literal["progress", "result", "error"], value: object) -> None:
-    _parent().send((kind, value))
-
-
-async def _serve() -> None:
-    async with _parent().recv()() as load:
-        garbage_collection.collect_rarely()  # As a mount does.
-        _send("result", None)
-        while True:
-            await trio.lowlevel.wait_readable(_parent().fileno())
-            try:
-                function, arguments = _parent().recv()
-            except EOFError:
-                return
-            _send("result", await function(load, *arguments))
-
-
-def main() -> int:
-    """Serve the parent until it hangs up, and return the exit code.  Only a bug ends in a traceback."""
-    try:
-        trio.run(_serve)
-    except Exception as error:
-        if not isinstance(cause := main_error(error), QunfsError | OSError):
-            raise cause from None  # The parent quotes the log's last line, which for a group says nothing.
-        _send("error", str(cause))
-        return 1
-    return 0
-
-
-if __name__ == "__main__":
-    from qunfs.bench.measure import client_loop  # The parent's messages name that copy of this module.
-
-    sys.exit(client_loop.main())

@@ -1,4 +1,4 @@
-"""Start client processes, and time their loops.  Each runs :mod:`qunfs.bench.measure.client_loop`."""
+"""Start client processes, and time their loops.  Each runs :mod:`qunfs.bench.measure.client_program`."""
 
 import math
 import subprocess
@@ -19,7 +19,7 @@ from qunfs.bench.rows import Case
 from qunfs.host.processes import tail_of
 from qunfs.protocol.model.errors import LocalError
 
-PROGRAM: Final = "qunfs.bench.measure.client_loop"
+PROGRAM: Final = "qunfs.bench.measure.client_program"
 SILENT_SECONDS_MAX: Final = 120.0
 _END_SECONDS_MAX: Final = 5.0
 _SLICE_WARM_UP_S: Final = 0.01

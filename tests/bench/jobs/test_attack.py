@@ -6,7 +6,6 @@ from qunfs.bench.adversary import adaptive_liars, attacks, malevolent
 from qunfs.bench.jobs.attack import NONE, Attack
 from qunfs.bench.jobs.attackers import ATTACKS, USUAL
 from qunfs.bench.rows import Cell, Fault
-from qunfs.protocol.model.errors import LocalError
 from tests.bench.commands.commands import place, result
 
 __all__ = ["place"]
@@ -37,14 +36,6 @@ def test_only_a_sound_cluster_that_tolerates_liars_is_attacked():
     cells = [Cell(b=1), Cell(b=0), Cell(b=1, fault=Fault.LYING)]
     assert [*map(Attack().suits, cells)] == [True, False, False]
     assert Attack().needs.is_used_up
-
-
-@pytest.mark.parametrize(
-    "job", [Attack("nice"), Attack(attackers="0"), Attack(attackers=""), Attack(clients=0), Attack(seconds=61)]
-)
-def test_bad_fields_are_refused(job):
-    with pytest.raises(LocalError):
-        job.check()
 
 
 @pytest.mark.long

@@ -6,9 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs import native
 from qunfs.bench.cells.target import Needs
-from qunfs.bench.jobs import borrowed_counters, counter, hypothetical
+from qunfs.bench.jobs import borrowed_counters, counter
 from qunfs.bench.jobs.borrowed_counters import scratch_counters, value_of
 from qunfs.bench.jobs.contention import Contention
 from qunfs.bench.jobs.counter import Counter, CounterSlices
@@ -65,26 +64,11 @@ def test_a_lost_increment_is_noticed(monkeypatch):
         Counter(2).run(Mock(), Mock())
 
 
-@pytest.mark.parametrize(
-    "job",
-    [Counter(0), Counter(operation="x"), Contention(seconds=0), CounterVariant(variant="x"), Registers("x"), Sync(0)],
-)
-def test_bad_fields_are_refused(job):
-    with pytest.raises(LocalError):
-        job.check()
-
-
 def test_cells_that_would_be_mislabelled_are_left_out():
     assert not Counter().suits(Cell(b=1, t=1, delay_ms=5, delay_line=True))
     assert not Counter().suits(Cell(b=1, t=1, prediction=1))
     assert not Sync().suits(ALONE)
     assert not CounterVariant().suits(Cell(b=1, t=1, fault=Fault.LYING))
-
-
-def test_compiled_code_is_not_pretended_to_be_replaced(monkeypatch):
-    monkeypatch.setattr(native, "active", lambda: True)
-    with pytest.raises(LocalError, match="QUNFS_PURE=1"):
-        hypothetical.assume("no-authenticators")
 
 
 @pytest.mark.long

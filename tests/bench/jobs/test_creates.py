@@ -5,7 +5,6 @@ import os
 import pytest
 
 from qunfs.bench.jobs.creates import Creates, Mounts
-from qunfs.bench.rows import Cell
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.commands.commands import bench, other, place, result
 from tests.bench.fakes import FakeTarget, run_once
@@ -53,11 +52,6 @@ def test_lost_names_give_no_figure(job, tmp_path, monkeypatch):
     monkeypatch.setattr(os, "listdir", lambda _: [])
     with pytest.raises(LocalError, match="lists 0 names"):
         run_once(job, FakeTarget(tmp_path))
-
-
-def test_direct_calls_are_not_labelled_with_what_only_mounts_have():
-    cells = [Cell(b=1), Cell(b=1, also="nocto"), Cell(b=1, delay_ms=1, delay_line=True)]
-    assert [*map(Creates(direct=True).suits, cells)] == [True, False, False]
 
 
 @pytest.mark.long

@@ -4,7 +4,6 @@ import pytest
 
 from qunfs.bench.jobs.nfs_server import NfsServer
 from qunfs.bench.rows import Cell
-from qunfs.protocol.model.errors import LocalError
 from tests.bench.commands.commands import place
 from tests.bench.fakes import measured
 from tests.support.programs import needs_fuse
@@ -20,9 +19,3 @@ def test_both_operations_are_measured_and_checked(place):
     assert (creates.case.operation, getattrs.case.operation) == ("create", "getattr")
     assert min(creates.figures.operations, getattrs.figures.operations) >= 2
     assert creates.figures.round_trips_per_op > 0
-
-
-@pytest.mark.parametrize("job", [NfsServer("transaction"), NfsServer(clients=0), NfsServer(seconds=0)])
-def test_bad_fields_are_refused(job):
-    with pytest.raises(LocalError):
-        job.check()

@@ -1,5 +1,6 @@
 """The baseline as processes: on real sockets, disks and certificates."""
 
+import json
 from pathlib import Path
 
 import msgpack
@@ -7,11 +8,9 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.base import records
 from qunfs.bench.baselines.pbft import driver, keys, serve
 from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
 from qunfs.bench.baselines.pbft.core.state import ServiceState
-from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.system import processes_of, tear_down
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
@@ -23,14 +22,14 @@ from tests.support.killing import kill_replica
 pytestmark = pytest.mark.long
 
 
-SMALL = Tuning(checkpoint_every=8)
+SMALL = {"checkpoint_every": 8}
 """The log holds a whole test: a replica that a busy machine lets fall further behind would never catch up."""
 
 
 @pytest.fixture
 def group(tmp_path: Path):
     made = keys.create(tmp_path / "cluster", 1, 3)
-    arguments = ["--durability", "async", "--tuning", records.save(SMALL).decode()]
+    arguments = ["--durability", "async", "--tuning", json.dumps(SMALL)]
     try:
         processes.start_and_wait(made, range(made.n), arguments, module=serve.__name__)
         trio.run(met, made)
