@@ -79,12 +79,15 @@ class Cell(Struct, frozen=True, kw_only=True):
     """Tells apart equal clusters that run side by side.  Rows always have 0."""
 
     @property
+    def level(self) -> str:
+        """A label such as "b=1, t=2", or else the name of the other file system."""
+        words = ["PBFT"] * (self.kind is Kind.PBFT) + [f"b={self.b}"] + [f"t={self.t}"] * (self.t != self.b)
+        return self.rival or self.kind if self.b is None else ", ".join(words)
+
+    @property
     def name(self) -> str:
         """A label with the level and the fault, such as "b=1, dead"."""
-        if self.b is None or self.cluster:
-            return self.cluster or self.rival or self.kind
-        words = ["PBFT"] * (self.kind is Kind.PBFT) + [f"b={self.b}"] + [f"t={self.t}"] * (self.t != self.b)
-        return ", ".join(words + [self.fault] * (self.fault is not Fault.HEALTHY))
+        return self.cluster or self.level + f", {self.fault}" * (self.fault is not Fault.HEALTHY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -221,6 +224,11 @@ class Origin:
     versions: frozendict[str, Scalar]
     file: str = ""
     """The file from which the rows were read, if any."""
+
+    @property
+    def details(self) -> frozendict[str, Scalar]:
+        """The build and the machine."""
+        return self.versions | self.machine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

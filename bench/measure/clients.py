@@ -112,11 +112,7 @@ def _work_of(reports: Sequence[Report]) -> tuple[int, float]:
 
 @contextmanager
 def client_processes(
-    openers: Sequence[Opener],
-    directory: Path,
-    on_progress: OnStep = str,
-    *,
-    program: str = PROGRAM,
+    openers: Sequence[Opener], directory: Path, on_progress: OnStep = str, *, program: str = PROGRAM
 ) -> Iterator[Clients]:
     """Run a process for each opener, and enter the block when all have opened their loads.
 

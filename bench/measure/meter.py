@@ -78,7 +78,7 @@ class Meter:
         self._case = case
         self._target = target
         self._strike = strike
-        self._pids = lambda: [*pids(), *self.own_pids]
+        self._pids: Callable[[], list[int]] = lambda: [*pids(), *self.own_pids]
         self._parts: dict[Case, dict[str, _Used]] = defaultdict(dict)
         self._wholes: dict[Case, Timed] = {}
         self._servers: list[usage.Server] = []

@@ -219,7 +219,7 @@ def _comparisons(lines: Sequence[Line]) -> list[list[Line]]:
     def surroundings(some: Sequence[Line]) -> Hashable:
         temporary = [line for line in some if line.cell.b is not None and not line.cell.cluster and line.runs]
         places = {(one.facts.file_system, one.facts.in_memory, one.figures.unix_connections == 0) for one in temporary}
-        return some[0].origin.machine, some[0].origin.versions, frozenset(places)
+        return some[0].origin.details, frozenset(places)
 
     def cells(some: Sequence[Line]) -> set[Hashable]:
         return {(line.case, line.cell, len(line.facts.struck)) for line in some}
@@ -352,10 +352,8 @@ def _baselines_of(line: Line, lines: Sequence[Line], rules: Mapping[str, _Baseli
     for name, rule in {**rules, **named}.items():
         alike = [other for other in lines if differences[other] <= rule.may_differ]
         baseline = next((other for other in alike if rule.fits(line, other)), None)
-        has_own = rule.may_be_itself and (
-            name != "speedup" or any(one.case.clients > line.case.clients for one in alike)
-        )
-        if baseline and (baseline is not line or has_own):
+        is_trivial = name == "speedup" and all(one.case.clients <= line.case.clients for one in alike)
+        if baseline and (baseline is not line or (rule.may_be_itself and not is_trivial)):
             found[name] = baseline
     return found
 

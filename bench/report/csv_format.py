@@ -23,10 +23,8 @@ def of_lines(lines: Sequence[Line]) -> str:
         row |= _flattened(medians(line)) | {"operation": line.case.operation}
         row |= {"share_of_first": row.get(FIRST_LEVEL), "stall_ms": line.stall_ms, "disturbed": line.is_disturbed}
         if line.value:
-            name = (
-                "metric_value" if line.figures.metric else "seconds" if line.case.workload == COMMAND else "ops_per_s"
-            )
-            name = f"sliced_{name}" if line.is_sliced else name
+            name = "seconds" if line.case.workload == COMMAND else "sliced_" * line.is_sliced + "ops_per_s"
+            name = "metric_value" if line.figures.metric else name
             row |= {f"min_{name}": line.value.low, f"max_{name}": line.value.high}
         row |= {"left_running": bool(row.get("left_running")), "hardly_used": line.is_hardly_used}
         rows.append(row | _surroundings(line))

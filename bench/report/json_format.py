@@ -67,8 +67,8 @@ def document(workload: str, lines: Sequence[Line], missed: Sequence[str] = (), *
     results = [record for _, record in records_of(lines) if record["runs"]]
     head: Json = {"schema": SCHEMA, "schema_version": SCHEMA_VERSION, "workload": workload, "command": origin.command}
     head |= {"finished": origin.finished, "machine": dict(origin.machine), "versions": dict(origin.versions), **more}
-    head["loads"] = sorted({line.case.clients for line in lines if line.case.workload == "counter"})
-    head |= {"missed": [*missed], "turns": _turns(lines, head["loads"])}
+    loads = sorted({line.case.clients for line in lines if line.case.workload == "counter"})
+    head |= {"loads": loads, "missed": [*missed], "turns": _turns(lines, loads)}
     if any(line.case.workload == COMMAND for line in lines):
         plain = [record for _, record in records_of([*dict.fromkeys(line.plain for line in lines if line.plain)])]
         head |= {"plain": plain, "plain_seconds": plain[0]["seconds"] if plain else None}
@@ -161,8 +161,8 @@ def _figures(figures: Figures) -> Json:
         if dot and name in _LISTED:
             found.setdefault(name, []).append({"what": inner, "figure": value})
         elif dot:
-            found.setdefault(name, {})[inner] = value
-        else:
+            found[name] = (found.get(name) or {}) | {inner: value}  # It may be null in another run.
+        elif found.get(name) is None or value is not None:
             found[name] = value
     return found
 
@@ -398,12 +398,8 @@ def _slices(origin: Origin, head: _Head, results: Sequence[Json]) -> Iterator[Ro
     for one in (head.turns, *head.turns.faults.values()) if head.turns else ():
         for series in one.series:
             workload, clients = jobs.get(series["measure"], (None, None))
-            level = [
-                record for record in results if all(record.get(key) == series[key] for key in ("b", "t", "cluster"))
-            ]
-            alike = [
-                record for record in level if record["workload"] == workload and clients in (None, record["clients"])
-            ]
+            wanted = {key: series[key] for key in ("b", "t", "cluster")} | _given(workload=workload, clients=clients)
+            alike = [record for record in results if workload and all(record.get(key) == wanted[key] for key in wanted)]
             if "workload" not in series and not alike:
                 continue
             record = series if "workload" in series else alike[0] | series

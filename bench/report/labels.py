@@ -36,14 +36,11 @@ def unit(line: Line) -> str:
 def level(line: Line, among: Iterable[Line] = ()) -> str:
     """Return a label such as "b=1".  A user's cluster has its last name, or else, if ambiguous, its path."""
     cell = line.cell
-    if cell.b is None:
-        return plain(cell.rival or cell.kind)
-    name = ", ".join(["PBFT"] * (cell.kind is Kind.PBFT) + [f"b={cell.b}"] + [f"t={cell.t}"] * (cell.t != cell.b))
     if not cell.cluster:
-        return name
+        return plain(cell.level)
     short = PurePath(cell.cluster).name
     others = {PurePath(one.cell.cluster).name for one in among if one.cell.cluster and one.cell.cluster != cell.cluster}
-    return plain(f"{name} ({cell.cluster if short in others else short})")
+    return plain(f"{cell.level} ({cell.cluster if short in others else short})")
 
 
 def liars_in(facts: Facts) -> int:
@@ -92,10 +89,7 @@ def traits(line: Line) -> dict[str, str | None]:
         "also": cell.also,
         "directory": f"the directory is {cell.directory}" if cell.directory and cell.kind is Kind.DIRECTORY else None,
         "part": line.part or "in all",
-        **{
-            f"origin.{name}": _setting(name, value)
-            for name, value in (line.origin.versions | line.origin.machine).items()
-        },
+        **{f"origin.{name}": _setting(name, value) for name, value in line.origin.details.items()},
         "origin.compiled": "uncompiled" if line.origin.versions.get("compiled") is False else "",
         "origin.file": f"from {line.comparison.file or line.comparison.finished}",
     }
@@ -110,9 +104,7 @@ def _setting(name: str, value: Scalar) -> str:
 def varying(lines: Sequence[Line]) -> set[str]:
     """Return the names of the traits in which lines differ."""
     each = [*map(traits, lines)]
-    return {
-        name for name in {name for own in each for name in own} if len({own.get(name, "") for own in each} - {None}) > 1
-    }
+    return {name for name in set[str]().union(*each) if len({own.get(name, "") for own in each} - {None}) > 1}
 
 
 def label(line: Line, names: set[str]) -> str:

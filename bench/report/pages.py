@@ -52,9 +52,7 @@ def page(report: Report, lines: Sequence[Line], damaged: Sequence[str] = ()) -> 
         parts.append(_paragraphs(["Bars show the spread. A hollow point was disturbed, and one with ? is uncertain."]))
     parts.append("<h2>Commands and machines</h2>")
     for origin in dict.fromkeys(line.origin for line in lines):
-        facts = (
-            f"{name} {value}" for name, value in (origin.machine | origin.versions).items() if value not in ("", None)
-        )
+        facts = (f"{name} {value}" for name, value in origin.details.items() if value not in ("", None))
         parts.append(f"<p><code>{escape(plain(origin.command))}</code></p>")
         parts.append(_paragraphs(["; ".join([origin.finished, *facts])]))
     head = '<meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>qunfs benchmarks</title>'

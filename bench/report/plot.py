@@ -75,7 +75,12 @@ def _panels(lines: Sequence[Line]) -> list[Panel]:
     shown = [line for line in lines if bool(line.part) == (axis == "part")]
     # The attack runs several kinds of work with the same operation.
     cases = grouped(shown, lambda one: (replace(one.case, **blank).title, one.case.settings.get("work"), one.unit))
-    return [_panel(plain(title + f", {work}" * bool(work)), axis, own) for (title, work, _), own in cases.items()]
+    return [_panel(_title(title, work, own[0]), axis, own) for (title, work, _), own in cases.items()]
+
+
+def _title(case: str, work: object, line: Line) -> str:
+    unit = line.figures.metric and line.figures.metric.unit
+    return plain(case + f", {work}" * bool(work) + f', as "{unit}"' * bool(unit))
 
 
 def _panel(title: str, axis: str, lines: Sequence[Line]) -> Panel:
@@ -141,9 +146,8 @@ def _draw(axes: Axes, panel: Panel) -> None:
     metric = line.figures.metric
     is_time = metric.less_is_better if metric else line.case.workload == COMMAND
     axes.set_title(textwrap.fill(panel.title, 55), fontsize=10)
-    axes.set_xticks(
-        range(len(panel.ticks)), [textwrap.fill(tick, 14) for tick in panel.ticks], rotation=0 if is_scale else 60
-    )
+    ticks = [textwrap.fill(tick, 14) for tick in panel.ticks]
+    axes.set_xticks(range(len(ticks)), ticks, rotation=0 if is_scale else 60)
     axes.set(xlabel=panel.axis, ylabel=f"{labels.unit(line)}\n({'lower' if is_time else 'higher'} is better)")
     axes.set(xlim=(-0.4, len(panel.ticks) - 0.6), ylim=(0, 1.1 * axes.dataLim.y1 or 1))
     axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.2 if is_scale else -0.55), frameon=False, fontsize=8)

@@ -15,7 +15,6 @@ from qunfs.bench.report import conclusions, labels, paper
 from qunfs.bench.report.labels import number
 from qunfs.bench.rows import COMMAND, FOREIGN_MAX, Fault, Kind
 
-SIDE_BY_SIDE: Final = "Builds and runs side by side"
 _STATES: Final = (Fault.HEALTHY, Fault.DEAD, Fault.LYING, Fault.LYING_AND_DEAD, Fault.DEGRADED)
 _SHARES: Final = {
     FIRST_LEVEL: "speed",
@@ -82,8 +81,8 @@ def report(lines: Sequence[Line], missed: Sequence[str] = ()) -> Report:
         tables += [table for some in comparisons for table in _tables(some)]
         if len(comparisons) > 1:
             wholes = [line for line in alike if not line.part]
-            columns = _keys(wholes), _columns(wholes, _value)
-            tables.append(_table(f"{SIDE_BY_SIDE}: {_title(alike[0])}", "They are not divided.", *columns))
+            title = f"Builds and runs side by side: {_title(alike[0])}"
+            tables.append(_table(title, "They are not divided.", _keys(wholes), _columns(wholes, _value)))
     headings = {heading for table in tables for heading in table.head}
     cells = [cell for table in tables for row in table.rows for cell in row[table.keys :]]
     legend = [meaning for heading, meaning in _MEANINGS.items() if heading in headings]
@@ -158,9 +157,8 @@ def _notes(lines: Sequence[Line]) -> list[str]:
     notes += [plain(f"A prediction is missing: {line.not_predicted}.") for line in lines if line.not_predicted]
     if metric := lines[0].figures.metric:
         unit = f' as "{metric.unit}"' if metric.unit else ""
-        notes.append(
-            plain(f"The command prints its figure{unit}. {'Less' if metric.less_is_better else 'More'} is better.")
-        )
+        better = "Less" if metric.less_is_better else "More"
+        notes.append(plain(f"The command prints its figure{unit}. {better} is better."))
     for line in lines:
         if line.plain:
             notes.append(f"In a plain directory, the command takes {number(line.plain.figures.seconds)} seconds.")
@@ -185,14 +183,11 @@ def _columns(lines: Sequence[Line], cells_of: Callable[[Line], _Cells]) -> dict[
 
 def _keys(lines: Sequence[Line]) -> dict[str, Sequence[str]]:
     names = labels.varying(lines)
-    return _columns(
-        lines,
-        lambda line: {
-            "level": labels.level(line, lines),
-            "state": labels.state(line),
-            "what": labels.label(line, names),
-        },
-    )
+
+    def cells_of(line: Line) -> _Cells:
+        return {"level": labels.level(line, lines), "state": labels.state(line), "what": labels.label(line, names)}
+
+    return _columns(lines, cells_of)
 
 
 def _value(line: Line) -> _Cells:

@@ -111,3 +111,9 @@ def test_a_damaged_file_is_named_and_another_programs_is_passed_over(tmp_path, g
     for name in ("bad.json", "foreign.json", "absent"):
         with pytest.raises(LocalError, match=name):
             json_format.read([tmp_path / name], pytest.fail)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_group_of_figures_may_be_null_in_some_runs(order):
+    each = [Figures(ops_per_s=1, extra=frozendict(extra)) for extra in ({"shared": None}, {"shared.mean": 2})]
+    assert written(rows(level(1), *each[::order]))["shared"] == {"mean": 2}

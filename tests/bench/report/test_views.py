@@ -118,3 +118,8 @@ def test_a_page_needs_no_other_file_and_text_stays_text():
     assert (b"&lt;script&gt;" in page, b"<script>" in page) == (True, False)
     assert re.findall(rb'(?:src|href)="(\w+):', page) == [b"data"]
     assert r"\<script> \| \`x\` \$x^\$\\n\#" in pages.markdown(report)
+
+
+def test_each_unit_has_its_own_panel_which_names_it():
+    made = timed(level(0), 2, metric=(2, False, "N MiB/s")) + timed(level(1), 2, metric=(900, False, "N KiB/s"))
+    assert [re.findall(r"\wiB/s", panel.title) for panel in plot.panels(summarize(made))] == [["MiB/s"], ["KiB/s"]]
