@@ -25,8 +25,11 @@ from qunfs.cluster.bundling import bundle
 from qunfs.net.addresses import is_loopback
 from qunfs.protocol.model.errors import LocalError
 
-_SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes", "--")
-"""In batch mode, ssh fails where it would ask for a password, or whether to trust an unknown host key."""
+_SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes", "-o", "ControlMaster=no", "--")
+"""In batch mode, ssh fails where it would ask for a password, or whether to trust an unknown host key.
+
+It may use a shared connection, but must not offer one: the user's own sessions would join that, and end with it.
+"""
 _SSH_FAILED: Final = 255
 _END_SECONDS_MAX: Final = 120.0
 """Time for an agent to finish its request, stop its servers and remove their files."""
@@ -109,7 +112,6 @@ def _connected(destinations: Sequence[str]) -> Iterator[list[_Host]]:
     is_over = threading.Event()
 
     def watch() -> None:
-        # The signal is repeated, because it is ignored while a mount is being removed.
         while not is_over.wait(BEAT_S):
             if any(host.link.is_lost.is_set() for host in hosts):
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
@@ -126,9 +128,11 @@ def _connected(destinations: Sequence[str]) -> Iterator[list[_Host]]:
             with uninterrupted():
                 is_over.set()
                 watcher.join()
+                # An agent that has heard nothing for long, as after Ctrl-Z here, has ended without an error.
+                gone = [host for host in hosts if host.link.is_lost.is_set()]
                 for host in hosts:  # They all clean up at once.
                     host.link.close()
-                if lost := [f"{host.destination} ({host.last_words()})" for host in hosts if host.end()]:
+                if lost := [f"{one.destination} ({one.last_words()})" for one in hosts if one.end() or one in gone]:
                     raise LocalError(
                         f"lost the connection to {', '.join(lost)}; a host stops its servers and removes their files "
                         f"by itself after at most {SILENCE_SECONDS_MAX:.0f} s of silence; measure again"

@@ -13,12 +13,14 @@ from tests.support.private_network import private_site
 CHECKOUT = Path(__file__).parents[3]
 _SSHD = shutil.which("sshd", path="/usr/sbin:/usr/bin")
 _SSH = shutil.which("ssh", path="/usr/bin")
+# If qunfs offered its connection for sharing, the socket would stay among the temporary files.
 _DESK = f"""
 mkdir -p /run/sshd /run/ssh/bin /srv/tmp /srv/dev; cd /run/ssh
 ssh-keygen -q -t ed25519 -N '' -f user
 ssh-keygen -q -t ed25519 -N '' -f host
 echo "h? $(cat host.pub)" >known_hosts
 printf '%s\\n' 'IdentityFile /run/ssh/user' 'IdentitiesOnly yes' 'IdentityAgent none' 'UpdateHostKeys no' \\
+    'ControlMaster auto' 'ControlPersist 600' 'ControlPath /srv/tmp/shared-%h' \\
     'UserKnownHostsFile /run/ssh/known_hosts' 'GlobalKnownHostsFile /dev/null' 'KexAlgorithms curve25519-sha256' >config
 printf '%s\\n' 'HostKey /run/ssh/host' 'AuthorizedKeysFile /run/ssh/user.pub' 'StrictModes no' \\
     'PasswordAuthentication no' 'KbdInteractiveAuthentication no' 'PidFile /srv/sshd.pid' \\

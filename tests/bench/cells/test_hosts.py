@@ -113,6 +113,15 @@ def test_a_lost_connection_ends_a_job_that_waits(site):
     assert (done.returncode, "connection to h1" in done.stdout) == (1, True), done.stdout
 
 
+def test_an_agent_that_gives_up_counts_as_a_lost_connection(site):
+    code = "import signal as s, sys, qunfs.cli.main as m; s.signal(s.SIGALRM, lambda *_: sys.exit()); m.main()"
+    program = f"#!/bin/sh\necho $$ >/srv/agent.pid; exec python -c '{code}' $@"
+    site.run("h1", f"echo {shlex.quote(program)} >/srv/bin/qunfs; chmod +x /srv/bin/qunfs")
+    done = attempt(site, [ON_H1], "ssh h1 'kill -ALRM $(cat /srv/agent.pid)'", waits=True)
+    site.run("h1", "rm /srv/bin/qunfs")
+    assert (done.returncode, "connection to h1" in done.stdout) == (1, True), done.stdout
+
+
 def test_an_unknown_host_key_is_refused_even_if_no_server_would_go_there(site):
     known = site.run("desk", "cat /run/ssh/known_hosts")
     done = attempt(site, [structs.replace(B0, hosts=("h1", "10.0.0.2"))])
