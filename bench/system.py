@@ -25,9 +25,7 @@ from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.trees import remove_tree
 from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.cluster import Cluster
-from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes
-from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.daemons.mount_options import as_words, parse_options
 lazy from qunfs.server.blocks.supervisor import require_running
@@ -105,19 +103,11 @@ class System:
         """Command-line arguments for the cluster's replicas."""
         return ["--durability", self.durability]
 
-    def launch(self, server: int, *, module: str = processes.SERVE, arguments: tuple[str, ...] = ()) -> int:
-        """Start a stopped or killed replica, or another ``module`` in its place, and return the PID."""
-        return processes.start(self.cluster, server, [*self.arguments, *arguments], self.as_server(module))
-
     def as_server(self, module: str) -> str:
         """Return the arguments to ``python -m`` that run a server module with any clocks or network delay."""
         if self.clocks.path:
             return self.clocks.wrapping(module)
         return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
-
-    def mount_pids(self) -> list[int]:
-        """Return the PIDs of the cluster's mounts on this machine."""
-        return [record.pid for record in mounts.records(self.cluster)]
 
     def statistics(self) -> dict[str, float]:
         """Return the statistics that the cluster's mount process last published, at most a second or two ago."""
@@ -130,35 +120,16 @@ class System:
         return next((record.waiting for record in mounts.records(self.cluster)), None)
 
 
+def system_in(directory: Path, made: Cluster, durability: str, **more: Any) -> System:
+    """Make a mount point and a scratch directory in a temporary directory.  ``more`` are further fields."""
+    system = System(directory, made, directory / "mnt", directory / "scratch", durability, **more)
+    system.mountpoint.mkdir()
+    system.scratch.mkdir()
+    return system
+
+
 def _ignore_step(step: str) -> None:
     """Discard a progress message."""
-
-
-def _unchanged(made: Cluster) -> Cluster:
-    return made
-
-
-@contextlib.contextmanager
-def temporary_system(
-    b: int,
-    durability: str,
-    where: Path | None = None,
-    on_step: Callable[[str], object] = _ignore_step,
-    mount_options: str = "",
-    contents: str = "local",
-) -> Iterator[System]:
-    """Create and mount a temporary cluster for the duration of the ``with`` block.
-
-    Its files go below ``where``, or by default below :func:`default_place`.  ``on_step`` receives progress
-    messages, and ``mount_options`` is passed to the mount with -o.  Raises LocalError if setup fails.
-
-    Use this inside :func:`interruptible`, so that the cluster is stopped and removed however the block ends.
-    """
-    require_fuse()
-    with temporary_replicas(b, durability, where, on_step, contents=contents) as system:
-        on_step("mounting")
-        mount(system, mount_options)
-        yield system
 
 
 @contextlib.contextmanager
@@ -168,31 +139,24 @@ def temporary_replicas(
     where: Path | None = None,
     on_step: Callable[[str], object] = _ignore_step,
     *,
-    clients: int = 4,
-    module: str = processes.SERVE,
-    arguments: Sequence[str] = (),
-    amend: Callable[[Cluster], Cluster] = _unchanged,
-    contents: str = "local",
-    times: Times = DEFAULT_TIMES,
-    t: int | None = None,
+    amend: Callable[[Cluster], Cluster] = lambda made: made,
     delay_ms: float = 0,
     clocks: Clocks = REAL_TIME,
+    **settings: Any,
 ) -> Iterator[System]:
-    """Create a temporary cluster like :func:`temporary_system`, but do not mount it.
+    """Run a temporary cluster, without a mount, during the ``with`` block.  Raises LocalError if setup fails.
 
-    Each replica runs ``module``, with ``arguments`` after the durability option.  ``amend`` may change the cluster's
-    configuration before the replicas start.
+    Its files go below ``where``, or by default below :func:`default_place`.  ``on_step`` receives progress messages.
+    ``settings`` go to :func:`cluster.create`, and ``amend`` may change its result before the replicas start.
+
+    Use this inside :func:`interruptible`, so that the cluster is stopped and removed however the block ends.
     """
     with temporary_directory(where, on_step) as directory:
-        mountpoint = directory / "mnt"
-        scratch = directory / "scratch"
-        mountpoint.mkdir()
-        scratch.mkdir()
         on_step("making keys and certificates")
-        made = amend(cluster.create(directory / "cluster", b=b, t=t, clients=clients, contents=contents, times=times))
+        made = amend(cluster.create(directory / "cluster", b=b, **settings))
         on_step(f"starting the replicas, {made.n} of them")
-        system = System(directory, made, mountpoint, scratch, durability, delay_ms, clocks)
-        processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=system.as_server(module))
+        system = system_in(directory, made, durability, delay_ms=delay_ms, clocks=clocks)
+        processes.start_and_wait(made, range(made.n), system.arguments, module=system.as_server(processes.SERVE))
         if made.replicates_contents:
             require_running(made, range(made.n))
         yield system
@@ -271,9 +235,9 @@ def command_line(system: System, *words: str) -> list[str]:
     return [*QUNFS, *words, str(system.cluster.directory)]
 
 
-def run_detached(command: list[str]) -> subprocess.CompletedProcess[str]:
-    """Run a program in ``/`` and in a session of its own, and capture its output."""
-    return subprocess.run(
+def run_checked(command: list[str]) -> None:
+    """Run one of qunfs's programs in ``/`` and in a session of its own.  Raises LocalError with its error message."""
+    process = subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -283,16 +247,6 @@ def run_detached(command: list[str]) -> subprocess.CompletedProcess[str]:
         cwd="/",
         env=daemon_environment(),
     )
-
-
-def run_command(system: System, name: str, *words: str) -> None:
-    """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
-    run_checked([*QUNFS, name, str(system.cluster.directory), *words])
-
-
-def run_checked(command: list[str]) -> None:
-    """Run one of qunfs's programs, detached.  Raises LocalError with its error message if it fails."""
-    process = run_detached(command)
     if process.returncode != 0:
         error_lines = process.stderr.strip().splitlines() or [f"{quoted(*command)} ended with {process.returncode}"]
         raise LocalError(error_lines[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
@@ -316,13 +270,22 @@ def unmount(system: System) -> None:
 
 @contextlib.contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Ignore SIGINT, SIGTERM and SIGHUP during the ``with`` block."""
-    before = {number: signal.signal(number, signal.SIG_IGN) for number in INTERRUPTIONS}
+    """Put off SIGINT, SIGTERM and SIGHUP until the block has ended.  If it fails, its error takes their place."""
+    arrived: list[int] = []
+
+    def on_signal(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - signal handler signature
+        _ignore_interruptions()  # Children inherit this, so that another Ctrl-C does not end them.
+        arrived.append(number)
+
+    heeded = [number for number in INTERRUPTIONS if signal.getsignal(number) != signal.SIG_IGN]
+    before = {number: signal.signal(number, on_signal) for number in heeded}
     try:
         yield
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
+    if arrived:
+        signal.raise_signal(arrived[0])
 
 
 def tear_down(directory: Path) -> None:

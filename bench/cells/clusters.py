@@ -16,7 +16,7 @@ from qunfs.bench.cells.monitor import ReplicaMonitor, observed
 from qunfs.bench.cells.mounting import Mountable
 from qunfs.bench.cells.target import Access, Needs, OnStep, Strike
 from qunfs.bench.rows import Cell, Facts, Kind
-from qunfs.bench.system import System, mount_command, run_checked, storage_of, temporary_directory, unmount
+from qunfs.bench.system import System, mount_command, run_checked, storage_of, system_in, temporary_directory, unmount
 from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.daemons.mount_options import parse_options, typed_options
 from qunfs.protocol.model.errors import LocalError
@@ -105,18 +105,10 @@ def temporary_site(stack: ExitStack, cell: Cell, needs: Needs, access: Access, o
             times=needs.times,
         )
     names = [client.name for client in made.clients]
-    system = System(
-        directory,
-        made,
-        directory / "mnt",
-        directory / "scratch",
-        cell.durability or "sync",
-        cell.delay_ms,
-        access.clocks_of(cell),
-        allowed_clients=names[: needs.clients],
-    )
-    system.mountpoint.mkdir()
-    system.scratch.mkdir()
+    durability = cell.durability or "sync"
+    clocks = access.clocks_of(cell)
+    allowed = names[: needs.clients]
+    system = system_in(directory, made, durability, delay_ms=cell.delay_ms, clocks=clocks, allowed_clients=allowed)
     on_step(f"{cell.name}: starting the replicas, {made.n} of them")
     if hosts:
         hosts.install(system, access.place)

@@ -18,14 +18,14 @@ from qunfs.base.trees import remove_tree
 from qunfs.bench.cells.checked_runs import checked_run
 from qunfs.bench.cells.clusters import Site, contents_in
 from qunfs.bench.cells.monitor import observed
-from qunfs.bench.cells.target import Access, Needs, OnStep
+from qunfs.bench.cells.target import Access, OnStep
 from qunfs.bench.rows import Cell, Facts, Fault
 from qunfs.bench.system import (
-    System,
     mount_command,
     run_checked,
     scratch_name,
     stop_all,
+    system_in,
     temporary_directory,
     uninterrupted,
     unmount,
@@ -42,14 +42,12 @@ class ExistingSite(Site):
     def __init__(self, stack: ExitStack, directory: Path, access: Access, on_step: OnStep) -> None:
         """Connect until ``stack`` ends.  Raises LocalError if no client will do, or if too few servers reply."""
         cluster = load(directory.absolute())
-        client = free_client(cluster, access.client)
+        clients = _free_clients(cluster, access.client)
         on_step("querying the servers")
-        durability = _durability(cluster, client)
+        durability = _durability(cluster, clients[0])
         own = stack.enter_context(temporary_directory(access.place))
-        system = System(
-            own, cluster, own / "mnt", own / "scratch", durability, is_temporary=False, allowed_clients=[client]
-        )
-        super().__init__(stack.enter_context(observed(system)), [client, *_further_clients(cluster, client)])
+        system = system_in(own, cluster, durability, is_temporary=False, allowed_clients=clients[:1])
+        super().__init__(stack.enter_context(observed(system)), clients)
         self._stack = stack.enter_context(ExitStack())
         self._on_step = on_step
         self._subdir = ""
@@ -136,41 +134,26 @@ class ExistingSite(Site):
     def _root_mounted(self) -> Iterator[None]:
         system = self.system
         client = system.clients[0]
-        system.mountpoint.mkdir(exist_ok=True)
         run_checked([*mount_command(system, system.mountpoint, ["soft"], client), *self.contents_flags(client)])
         with checked_run(system.mountpoint):
             yield
         unmount(system)
 
 
-def require_harmless(needs: Needs) -> None:
-    """Raise LocalError if a job needs to set up, change or damage its cluster."""
-    if not needs.is_only_client:
-        raise LocalError("this job changes its cluster, or starts the servers in its own way; leave out --cluster")
-
-
-def free_client(cluster: Cluster, wanted: str | None) -> str:
-    """Return the name of a client that may write and is not in use on this machine.
+def _free_clients(cluster: Cluster, wanted: str | None) -> list[str]:
+    """Return the names of the clients that may write and are not in use on this machine, ``wanted`` first.
 
     Servers divide their time fairly by client, so a client in use would have to split its share with the benchmark.
     Raises LocalError if ``wanted`` is unsuitable, or if no client is suitable.
     """
-    local_clients = [client for client in cluster.clients if cluster.client_directory(client.name).is_dir()]
-    candidates = local_clients if wanted is None and local_clients else [cluster.client(wanted)]
+    local_clients = [client.name for client in cluster.clients if cluster.client_directory(client.name).is_dir()]
+    candidates = local_clients if wanted is None and local_clients else [cluster.client(wanted).name]
     reasons = {mount.client: f"is in use ({mount.is_still})" for mount in mounts.records(cluster)}
-    reasons |= {client.name: "may not write" for client in candidates if client.rights != "rw"}
-    for client in candidates:
-        if client.name not in reasons:
-            return client.name
-    name = candidates[0].name
-    raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
-
-
-def _further_clients(cluster: Cluster, first: str) -> list[str]:
-    """Return the other clients that could be used for mounts."""
-    taken = {first, *(mount.client for mount in mounts.records(cluster))}
-    writers = [client.name for client in cluster.clients if client.rights == "rw" and client.name not in taken]
-    return [name for name in writers if cluster.client_directory(name).is_dir()]
+    reasons |= {client.name: "may not write" for client in cluster.clients if client.rights != "rw"}
+    if all(name in reasons for name in candidates):
+        name = candidates[0]
+        raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
+    return [name for name in dict.fromkeys([*candidates, *local_clients]) if name not in reasons]
 
 
 def _durability(cluster: Cluster, client: str) -> str:

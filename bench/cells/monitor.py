@@ -4,6 +4,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from typing import Any, Final
 
 import trio
@@ -93,34 +94,30 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[ReplicaMo
     ``opened`` is an async context manager for the client to use, by default a Q/U client.  Raises LocalError if the
     client cannot be started.
     """
-    started = threading.Event()
-    monitors: list[ReplicaMonitor] = []
-    failed: list[BaseException] = []
-    ended: list[trio.Event] = []
+    started: Future[ReplicaMonitor] = Future()
+    has_ended = trio.Event()
 
     async def observe() -> None:
         async with opened or open_client(system.cluster, system.clients[0], REGISTRY) as core:
-            monitors.append(ReplicaMonitor(system, core, trio.lowlevel.current_trio_token()))
-            ended.append(trio.Event())
-            started.set()
-            await ended[0].wait()
+            started.set_result(ReplicaMonitor(system, core, trio.lowlevel.current_trio_token()))
+            await has_ended.wait()
 
     def run() -> None:
         try:
             trio.run(observe)
         except BaseException as error:
-            failed.append(main_error(error))
-        finally:
-            started.set()
+            if not started.done():
+                started.set_exception(main_error(error))
 
     thread = threading.Thread(target=run, name="observer", daemon=True)
     thread.start()
     try:
-        if not started.wait(START_SECONDS_MAX) or not monitors:
-            raise LocalError(f"cannot query the replicas' status: {failed[0] if failed else 'no answer'}")
-        yield monitors[0]
+        monitor = started.result(START_SECONDS_MAX)
+    except Exception as error:
+        raise LocalError(f"cannot query the replicas' status: {str(error) or 'no answer'}") from error
+    try:
+        yield monitor
     finally:
-        if monitors:
-            with contextlib.suppress(trio.RunFinishedError):
-                monitors[0].token.run_sync_soon(ended[0].set)
+        with contextlib.suppress(trio.RunFinishedError):
+            monitor.token.run_sync_soon(has_ended.set)
         thread.join(START_SECONDS_MAX)

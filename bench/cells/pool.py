@@ -8,7 +8,7 @@ from msgspec import structs
 
 from qunfs.bench.cells.clusters import ClusterTarget, Site, temporary_site
 from qunfs.bench.cells.directories import Directory, MountedRival, Passthrough, scratch_directory
-from qunfs.bench.cells.existing_cluster import ExistingSite, require_harmless
+from qunfs.bench.cells.existing_cluster import ExistingSite
 from qunfs.bench.cells.line import delay_line
 from qunfs.bench.cells.mounting import PooledTarget
 from qunfs.bench.cells.target import Access, Needs, OnStep, Target
@@ -64,15 +64,15 @@ class Pool(ExitStack):
 
     def target(self, cell: Cell, needs: Needs) -> Target:
         """Return a running cell, on the cluster of an earlier one if it can share that.  Raises LocalError."""
-        if cell.cluster:
-            require_harmless(needs)
+        is_cluster = cell.kind in (Kind.QUNFS, Kind.PBFT)
+        if cell.cluster and not needs.is_only_client:
+            raise LocalError("this job changes its cluster, or starts the servers in its own way; leave out --cluster")
         if cell.hosts:
             _require_distributable(cell, needs)
-        if cell.cluster or cell.kind not in (Kind.QUNFS, Kind.PBFT):
+        if cell.cluster or not is_cluster:
             needs = Needs()
         if (cell, needs) not in self._targets:
             self._require_possible(cell)
-            is_cluster = cell.kind in (Kind.QUNFS, Kind.PBFT)
             self._targets[cell, needs] = self._on_site(cell, needs) if is_cluster else self._in_directory(cell)
         return self._targets[cell, needs]
 

@@ -28,7 +28,8 @@ class Outputs:
     """The destinations of one command.  With ``out``, it writes all forms of the report into that directory."""
 
     def __init__(self, context: typer.Context, workload: str, view: BenchmarkProgress) -> None:
-        """Check the destinations.  Raises LocalError."""
+        """Check the destinations, before anything runs.  Raises LocalError."""
+        context.meta[__name__] = self
         given = context.params
         self._context = context
         self._workload = workload
@@ -110,20 +111,10 @@ class Outputs:
             print_report(report)
 
 
-@contextmanager
-def outputs_of(context: typer.Context, workload: str, view: BenchmarkProgress) -> Iterator[Outputs]:
-    """Check a command's destinations before anything runs, and yield them.  Raises LocalError."""
-    context.meta[__name__] = outputs = Outputs(context, workload, view)
-    try:
-        yield outputs
-    finally:
-        del context.meta[__name__]
-
-
 def command_output(context: typer.Context) -> Path:
     """Return the directory for the output of a user's command, which first moves the earlier results aside.
 
-    The job calls this when it is about to write there, and so only within :func:`outputs_of`.  Raises LocalError.
+    The job calls this when it is about to write there, when :class:`Outputs` exists.  Raises LocalError.
     """
     context.meta[__name__].begin()
     directory = Path(context.params["out"], _COMMAND_OUTPUT)

@@ -32,8 +32,7 @@ class BenchmarkProgress:
 
     def progress(self, text: str) -> None:
         """Show progress within a step.  This is displayed only on a terminal, where the line can be overwritten."""
-        if self._status.interactive:
-            self._status.show(text)
+        self._status.show_on_terminal(text)
 
     def done(self, text: str) -> None:
         """Print a permanent line."""

@@ -5,7 +5,7 @@ from dataclasses import replace
 import typer
 
 from qunfs.bench.commands.cell_options import access_of
-from qunfs.bench.commands.outputs import outputs_of
+from qunfs.bench.commands.outputs import Outputs
 from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.bench.measure.origin import finished, this_origin
@@ -29,7 +29,8 @@ def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None
 
     plan = plan or Plan(context.params.get("repeat", 1), context.params.get("attempts", 1))
     access = access_of(context)
-    with interruptible(), BenchmarkProgress() as view, outputs_of(context, workload, view) as outputs:
+    with interruptible(), BenchmarkProgress() as view:
+        outputs = Outputs(context, workload, view)
         scheduler: Scheduler = Scheduler(
             this_origin(), plan, access, view, lambda: outputs.save(rows(), scheduler.missed)
         )

@@ -19,7 +19,7 @@ from qunfs.bench.measure.client_loop import Order
 from qunfs.bench.measure.clients import client_processes
 from qunfs.bench.measure.meter import Meter, per
 from qunfs.bench.rows import Case, significant
-from qunfs.bench.system import run_command
+from qunfs.bench.system import command_line, run_checked
 from qunfs.cluster.times import Times
 from qunfs.protocol.model.errors import LocalError
 
@@ -82,7 +82,7 @@ class Room(WholeClusterJob):
         meter.progress("compacting")
         for _ in range(_ATTEMPTS):
             time.sleep(self.times.bury_after_s)
-            run_command(target.system, "compact")
+            run_checked(command_line(target.system, "compact"))
             statuses = _statuses(target)
             if not _maximum(statuses, "dead_objects"):
                 return statuses

@@ -45,7 +45,6 @@ def test_everything_that_names_the_directory_is_ended_and_nothing_else(
             child.wait()
 
 
-@needs_fuse
 def test_a_system_that_cannot_be_set_up_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "SERVE", "no_such_module")
 
@@ -54,7 +53,7 @@ def test_a_system_that_cannot_be_set_up_leaves_nothing(tmp_path: Path, monkeypat
 
     monkeypatch.setattr(processes, "start_and_wait", fail)
     steps: list[str] = []
-    with pytest.raises(LocalError, match="server 0"), system.temporary_system(1, "sync", tmp_path, steps.append):
+    with pytest.raises(LocalError, match="server 0"), system.temporary_replicas(1, "sync", tmp_path, steps.append):
         pytest.fail("was set up")
     assert list(tmp_path.iterdir()) == []
     assert steps == [
@@ -64,19 +63,19 @@ def test_a_system_that_cannot_be_set_up_leaves_nothing(tmp_path: Path, monkeypat
     ]
 
 
-@needs_fuse
 def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with (
         pytest.raises(LocalError, match="Not a directory; choose another place"),
-        system.temporary_system(0, "sync", tmp_path / "file"),
+        system.temporary_replicas(0, "sync", tmp_path / "file"),
     ):
         pytest.fail("was set up")
 
 
 @needs_fuse
 def test_unmounting_waits_a_while_for_whoever_looks_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with system.temporary_system(0, "async", tmp_path) as made:
+    with system.temporary_replicas(0, "async", tmp_path) as made:
+        system.mount(made)
         with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=made.mountpoint) as visitor:
             monkeypatch.setattr(system, "IN_USE_SECONDS_MAX", 0.1)
             with pytest.raises(LocalError, match="in use"):
@@ -115,3 +114,16 @@ def test_nohup_protects_a_benchmark():
             assert callable(signal.getsignal(signal.SIGTERM))
     finally:
         signal.signal(signal.SIGHUP, before)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_during_a_cleanup_takes_effect_after_it(number):
+    steps = []
+    with pytest.raises(system.Interrupted), system.interruptible():  # noqa: PT012
+        with system.uninterrupted():
+            with system.uninterrupted():
+                signal.raise_signal(number)
+                signal.raise_signal(number)
+            steps.append("cleanup")
+        steps.append("next run")
+    assert steps == ["cleanup"]

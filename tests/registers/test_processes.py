@@ -118,7 +118,7 @@ async def test_a_server_that_was_down_gets_what_it_has_missed(system):
     async with open_registers(system.cluster, a_masking(1)) as registers:
         await registers.write("x", b"1")
         assert 2 in await registers.flush(0.1)
-        system.launch(2)
+        processes.start(system.cluster, 2, system.arguments)
         assert await registers.flush(TIMEOUT_S) == []
 
 

@@ -2,11 +2,12 @@
 
 import json
 from collections import Counter
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
 
-from qunfs.bench.commands.outputs import command_output, outputs_of
+from qunfs.bench.commands.outputs import Outputs, command_output
 from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.bench.commands.terminal import lines_of
 from qunfs.bench.report import plot
@@ -17,7 +18,7 @@ from tests.support.commands import here
 
 
 def outputs(context=None, **params):
-    return outputs_of(context or SimpleNamespace(params=params, meta={}), "compare", BenchmarkProgress())
+    return nullcontext(Outputs(context or SimpleNamespace(params=params, meta={}), "compare", BenchmarkProgress()))
 
 
 def names(directory):
