@@ -174,6 +174,8 @@ class Scheduler:
             try:
                 with Pool(self.access, self.view.step, self.view.done) as own, ExitStack() as stack:
                     target, run = started or self._start(job, cell, own, stack)
+                    if not started:  # The start of its cluster has replaced the step.
+                        self.view.step(what)
                     attempts.append(self._run(job, target, run, lambda: [*pool.pids(), *own.pids()], round_))
             except FaultHadNoEffect:
                 misses += 1

@@ -101,6 +101,16 @@ def test_a_snapshot_stores_less_if_nothing_has_changed(place):
     assert parts["busy"].extra["longest_transaction_s"] > 0
 
 
+@pytest.mark.full
+def test_the_run_is_the_step_shown_once_its_own_cluster_has_started(place):
+    view = Mock()
+    job = Scale()
+    job.run = Mock(side_effect=lambda *_: steps.append(view.step.call_args.args[0]))
+    steps = []
+    Scheduler(ORIGIN, Plan(), Access(place), view).measure([([job], [Cell(b=0, t=0)])])
+    assert [job.case.title in step for step in steps] == [True]
+
+
 @pytest.mark.long
 def test_scale_times_each_procedure(place):
     parts = parts_of(Scale(names=150, files=200, count=10), place)
