@@ -8,6 +8,7 @@ from msgspec import structs
 
 from qunfs.bench.jobs.contention import Contention
 from qunfs.bench.jobs.counter import Counter, CounterSlices
+from qunfs.bench.jobs.counter_calls import CounterOperation
 from qunfs.bench.jobs.direct_postmark import DirectPostMark
 from qunfs.bench.jobs.nfs import Nfs
 from qunfs.bench.jobs.postmark import PostMark
@@ -57,13 +58,13 @@ class Sizes:
         for cell in dict.fromkeys(structs.replace(cell, fault=Fault.HEALTHY) for cell in cells):
             yield jobs, [cell, *[structs.replace(cell, kind=Kind.PBFT, contents=None)] * bool(cell.b)]
             if cell.b == _CONTENTION_B:
-                operations = ("fetch", "increment")
+                operations: list[CounterOperation] = ["fetch", "increment"]
                 yield (
                     [Contention(operation=one, seconds=self.seconds, warm_up=self.warm_up) for one in operations],
                     [cell],
                 )
 
-    def _counter(self, clients: int, operation: str, *, separate: bool) -> Job:
+    def _counter(self, clients: int, operation: CounterOperation, *, separate: bool) -> Job:
         return Counter(
             clients=clients, operation=operation, seconds=self.seconds, warm_up=self.warm_up, separate=separate
         )

@@ -66,5 +66,5 @@ def beside(line: Line) -> dict[str, float | None]:
         return {"mean ms": NFS_US[line.part] / 1000}
     contending = line.figures.extra.get("contending_clients")
     if cell.b == 1 and case.workload == "contention" and isinstance(contending, int):
-        return {f"{group} mean": us.get(contending) for group, us in CONTENTION_US.get(case.operation, {}).items()}
+        return {f"{who} mean us": us.get(contending) for who, us in CONTENTION_US.get(case.operation, {}).items()}
     return {}

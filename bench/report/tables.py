@@ -27,7 +27,7 @@ _FACTORS: Final = ("speedup", "p99_share", "longest_wait_share")
 _UNSHOWN: Final = ("output", "left_running", "transactions_per_s", "contending_clients", "latency_is_bound")
 """Extra figures that are shown in another way."""
 _UNSHOWN_ENDS: Final = (".p50", ".p90", ".p99.9", ".deviation", ".max")
-"""Of a distribution among the extra figures, tables have only the mean and p99."""
+"""Of a distribution among the extra figures, tables have only the mean and p99.  Both are microseconds."""
 _MEANINGS: Final = {
     "speed": "Speed: relative to the lowest level with healthy servers, and the same settings.",
     "spread": "Spread: the lowest and highest run, or fifth of the time slices. The other figures are medians.",
@@ -108,7 +108,8 @@ def ordered(lines: Sequence[Line]) -> list[Line]:
 
 def _subject(line: Line) -> Hashable:
     """Return a key that is equal for the lines that may share a table."""
-    return line.case.workload, line.case.name, line.unit, line.case.settings.get("run")
+    case = line.case
+    return case.workload, case.name, line.unit, case.settings.get("run"), case.settings.get("work")
 
 
 def _title(line: Line) -> str:
@@ -263,8 +264,12 @@ def _waits(line: Line) -> _Cells:
 
 
 def _extra(line: Line) -> _Cells:
+    def heading(name: str) -> str:
+        words = name.removeprefix(f"{line.case.workload}.").replace(".", " ", 1).replace("_", " ")
+        return plain(words + " us" * name.endswith((".mean", ".p99")))
+
     return {
-        plain(name.removeprefix(f"{line.case.workload}.").replace(".", " ", 1).replace("_", " ")): labels.shown(value)
+        heading(name): labels.shown(value)
         for name, value in line.figures.extra.items()
         if name not in _UNSHOWN and not name.endswith(_UNSHOWN_ENDS) and not name.startswith("tuning.")
     }

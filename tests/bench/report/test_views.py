@@ -52,6 +52,27 @@ def test_builds_are_named_side_by_side_without_ratios():
     assert [what.split(",")[0] for what in column(both, "what")] == ["commit a", "commit b"]
 
 
+def test_each_attacked_workload_has_a_table_that_begins_without_attackers():
+    made = []
+    for variant, speed in (("none", 8), ("barriers", 2)):
+        for work in ("contested", "own"):
+            settings = frozendict(work=work, attackers=int(variant != "none"))
+            case = replace(COUNTER, workload="attack", variant=variant, baseline="none", settings=settings)
+            made += [replace(row, case=case) for row in rows(level(1), speed, speed, speed)]
+    assert [column(table, "of baseline") for table in tables.report(summarize(made)).tables] == [["100%", "25%"]] * 2
+
+
+def test_a_groups_latency_has_its_unit_and_the_papers_beside_it():
+    case = replace(COUNTER, workload="contention", operation="increment")
+    made = []
+    for count in (0, 1):
+        figures = Figures(ops_per_s=1, extra=frozendict({"contending_clients": count, "isolated.mean": 800 + count}))
+        made += [replace(row, case=case) for row in rows(level(1), figures, part=f"{count} contending")]
+    (table,) = tables.report(summarize(made)).tables
+    assert column(table, "isolated mean us") == ["800", "801"]
+    assert column(table, "paper's isolated mean us") == ["693", "709"]
+
+
 def test_parts_are_rows_and_extra_figures_are_columns():
     parts = rows(level(0), Figures(ops_per_s=2, extra=frozendict(open_ms=3)), part="grep")
     (table,) = tables.report(summarize(rows(level(0), 1) + parts)).tables
