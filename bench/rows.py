@@ -73,8 +73,6 @@ class Cell(Struct, frozen=True, kw_only=True):
     rival: str = ""
     directory: str | None = None
     """The user's directory, of a rival or of --directory."""
-    prediction: int = 0
-    """The number of an independent repeat with simulated clocks, from 1, or 0 for real time."""
     copy: int = 0
     """Tells apart equal clusters that run side by side.  Rows always have 0."""
 
@@ -130,8 +128,6 @@ class Facts(Struct, frozen=True, kw_only=True):
     shares_hosts: bool | None = None
     """Whether a server shared its machine with another, or with the client."""
     round_trip_ms: float | None = None
-    not_predicted: str | None = None
-    """Why the prediction did not run, although it was asked for."""
 
 
 class Latency(Struct, frozen=True, rename={"p999": "p99.9"}):
@@ -201,8 +197,6 @@ class Figures(Struct, frozen=True, kw_only=True):
     foreign_cpu: float | None = None
     stolen_cpu: float | None = None
     disturbed: bool = False
-    paused_s: float | None = None
-    """In a prediction, the real time for which the client's clock stood still."""
     struck_after_s: float | None = None
     stall_ms: float | None = None
     """The longest operation of a run during which a fault struck."""

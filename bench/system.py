@@ -23,7 +23,6 @@ from qunfs.base import libc
 from qunfs.base.formatting import quoted
 from qunfs.base.own_code import arguments_of, daemon_environment, python_command
 from qunfs.base.trees import remove_tree
-from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
@@ -87,7 +86,6 @@ class System:
     durability: str
     delay_ms: float = 0
     """Simulated network delay on the servers' replies to clients."""
-    clocks: Clocks = REAL_TIME
     is_temporary: bool = True
     """True if the cluster was created for the benchmark, which may then modify or damage it freely."""
     allowed_clients: Sequence[str] = ()
@@ -104,9 +102,7 @@ class System:
         return ["--durability", self.durability]
 
     def as_server(self, module: str) -> str:
-        """Return the arguments to ``python -m`` that run a server module with any clocks or network delay."""
-        if self.clocks.path:
-            return self.clocks.wrapping(module)
+        """Return the arguments to ``python -m`` that run a server module with any network delay."""
         return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
 
     def statistics(self) -> dict[str, float]:
@@ -141,7 +137,6 @@ def temporary_replicas(
     *,
     amend: Callable[[Cluster], Cluster] = lambda made: made,
     delay_ms: float = 0,
-    clocks: Clocks = REAL_TIME,
     **settings: Any,
 ) -> Iterator[System]:
     """Run a temporary cluster, without a mount, during the ``with`` block.  Raises LocalError if setup fails.
@@ -155,7 +150,7 @@ def temporary_replicas(
         on_step("making keys and certificates")
         made = amend(cluster.create(directory / "cluster", b=b, **settings))
         on_step(f"starting the replicas, {made.n} of them")
-        system = system_in(directory, made, durability, delay_ms=delay_ms, clocks=clocks)
+        system = system_in(directory, made, durability, delay_ms=delay_ms)
         processes.start_and_wait(made, range(made.n), system.arguments, module=system.as_server(processes.SERVE))
         if made.replicates_contents:
             require_running(made, range(made.n))
@@ -226,8 +221,7 @@ def mount_command(system: System, mountpoint: Path, options: Sequence[str], clie
     """Return the command that mounts a running cluster.  Later ``options`` override earlier ones."""
     merged = ",".join(as_words(parse_options(options, later_wins=True)))
     flags = [*(["-o", merged] if merged else []), *(["--client", client] if client else [])]
-    module = system.clocks.wrapping(QUNFS[-1]).split()
-    return [*QUNFS[:-1], *module, "mount", str(system.cluster.directory), str(mountpoint), *flags]
+    return [*QUNFS, "mount", str(system.cluster.directory), str(mountpoint), *flags]
 
 
 def command_line(system: System, *words: str) -> list[str]:

@@ -106,9 +106,8 @@ def temporary_site(stack: ExitStack, cell: Cell, needs: Needs, access: Access, o
         )
     names = [client.name for client in made.clients]
     durability = cell.durability or "sync"
-    clocks = access.clocks_of(cell)
     allowed = names[: needs.clients]
-    system = system_in(directory, made, durability, delay_ms=cell.delay_ms, clocks=clocks, allowed_clients=allowed)
+    system = system_in(directory, made, durability, delay_ms=cell.delay_ms, allowed_clients=allowed)
     on_step(f"{cell.name}: starting the replicas, {made.n} of them")
     if hosts:
         hosts.install(system, access.place)
@@ -143,7 +142,6 @@ class ClusterTarget(Mountable):
 
     def __init__(self, cell: Cell, directory: Path, line: int | None, site: Site) -> None:
         super().__init__(cell, directory, line)
-        self.clocks = site.system.clocks
         self._site = site
         seconds = cell.kernel_timeout_s
         timeouts = "" if seconds is None else f"attr_timeout={seconds},entry_timeout={seconds}"

@@ -87,8 +87,7 @@ class FaultInjector:
             yield
             return
         is_over = threading.Event()
-        clocks = self._servers.system.clocks
-        began = clocks.now()
+        began = time.monotonic()
         before = self._counts(*_SERVED)
 
         def watch() -> None:
@@ -96,7 +95,7 @@ class FaultInjector:
                 served = self._counts(*_SERVED)
                 if all(served[server] > before[server] for server in victims) and not is_over.is_set():
                     inject()
-                    strike.struck_after_s = round(clocks.now() - began, 6)
+                    strike.struck_after_s = round(time.monotonic() - began, 6)
                     return
 
         with ThreadPoolExecutor(1, "fault") as thread:

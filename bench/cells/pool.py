@@ -38,7 +38,6 @@ def site_of(cell: Cell) -> Cell:
 def _require_distributable(cell: Cell, needs: Needs) -> None:
     """Raise LocalError if a cell or its job works only with servers on this machine."""
     local = {
-        "the prediction": cell.prediction,
         "PBFT": cell.kind is Kind.PBFT,
         "--delay beside a rival": cell.delay_line and cell.delay_ms,
         "this job": not needs.is_only_client,

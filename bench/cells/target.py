@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 from qunfs.bench.cells.monitor import ReplicaMonitor
-from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.bench.rows import Cell, Facts
 from qunfs.bench.system import System
 from qunfs.cluster.times import DEFAULT_TIMES, Times
@@ -49,8 +48,6 @@ class Access:
     rival_mounts: Mapping[str, str] = field(default_factory=dict)
     """Map from a rival to the shell command that mounts its directory anew at $MOUNTPOINT."""
     rival_pids: Mapping[str, Sequence[int]] = field(default_factory=dict)
-    clocks_of: Callable[[Cell], Clocks] = lambda _: REAL_TIME
-    """Returns the clocks of a temporary cluster."""
 
 
 class FaultHadNoEffect(LocalError):
@@ -74,7 +71,6 @@ class Target(ABC):
     cell: Cell
     scratch: Path
     """A local directory for the job's own files and logs.  It is removed with the target."""
-    clocks: Clocks = REAL_TIME
     knows_processes: bool = True
     """False if unknown processes serve it, which cannot then be told from other programs."""
 

@@ -143,13 +143,7 @@ ClientOption = Annotated[
     str | None,
     typer.Option("--client", metavar="NAME", help="Client to use with --cluster; by default the first free one."),
 ]
-PredictOption = Annotated[
-    bool,
-    typer.Option(
-        "--prediction/--no-prediction",
-        help="Run the job five more times, to predict its speed with a machine for each server.",
-    ),
-]
+NoPredictionOption = Annotated[bool, typer.Option("--no-prediction", help="Has no effect: qunfs only measures.")]
 JsonOption = Annotated[
     str | None, typer.Option("--json", metavar="FILE", help="Write the result as JSON; - is standard output.")
 ]

@@ -9,7 +9,6 @@ from qunfs.bench.commands.outputs import Outputs
 from qunfs.bench.commands.progress import BenchmarkProgress
 from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.bench.measure.origin import finished, this_origin
-lazy from qunfs.bench.measure.predicting import predict
 lazy from qunfs.bench.measure.scheduler import Group, Plan, Scheduler
 lazy from qunfs.bench.rows import Row
 lazy from qunfs.bench.system import interruptible
@@ -37,7 +36,5 @@ def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None
         scheduler.measure(groups)
         if not scheduler.rows:
             raise LocalError("nothing was measured: make the runs longer, so that the faults can strike")
-        if context.params.get("predict"):
-            predict(scheduler, groups)
         outputs.finish(rows(), scheduler.missed)
     return rows()

@@ -32,7 +32,6 @@ class PostMark(Job):
     """The PostMark mail server benchmark.  Only its transactions are timed, and each mount runs all of them."""
 
     shows_stall: ClassVar[bool] = True
-    is_predictable: ClassVar[bool] = True
 
     files: int = 200
     transactions: int = 1000
@@ -86,8 +85,8 @@ class PostMark(Job):
                 done = f" {max(0, progress.tenths - 1) / 10:.0%}" if progress.phase is Phase.TRANSACTIONS else ""
                 meter.progress(f"{progress.phase}{done}, {progress.seconds:.0f} s")
 
-            # Watching would slow a local file system down, and its times are real ones.
-            is_watched = self.latencies and self._expected and target.cell.b is not None and not target.cell.prediction
+            # Watching would slow a local file system down.
+            is_watched = self.latencies and self._expected and target.cell.b is not None
             changes = watches.enter_context(inotify.changes_of(directories[0])) if is_watched else []
             results = self._run_in_each(target, directories, follow)
         for result in results:
@@ -107,9 +106,7 @@ class PostMark(Job):
         def run(rank: int, on_progress: Callable[[Progress], None]) -> Result:
             scratch = target.scratch / f"postmark-{rank}"
             scratch.mkdir(exist_ok=True)
-            return postmark_program.run(
-                directories[rank], scratch, files, transactions, on_progress, settings, target.clocks
-            )
+            return postmark_program.run(directories[rank], scratch, files, transactions, on_progress, settings)
 
         def stop_if_over(_: Progress) -> None:
             if is_over.is_set():

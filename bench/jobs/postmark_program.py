@@ -9,8 +9,8 @@ import os
 import re
 import select
 import shutil
+import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
 from dataclasses import astuple, dataclass
 from enum import StrEnum
 from itertools import pairwise
@@ -19,7 +19,6 @@ from subprocess import PIPE, STDOUT
 from typing import Final
 
 from qunfs.bench.jobs import children
-from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.protocol.model.errors import LocalError
 
 TRANSACTIONS_MIN: Final = 10
@@ -179,7 +178,6 @@ def run(
     transactions: int,
     on_progress: Callable[[Progress], None] = lambda _: None,
     settings: Sequence[str] = (),
-    clocks: Clocks = REAL_TIME,
 ) -> Result:
     """Run PostMark once in ``directory``, with its configuration file in ``scratch`` and any further ``settings``.
 
@@ -192,18 +190,15 @@ def run(
     configuration = scratch.absolute() / "postmark.conf"
     lines = (f"set number {files}", f"set transactions {transactions}", *settings, "run", "quit")
     configuration.write_text("".join(f"{line}\n" for line in lines), "utf-8")
-    transcript = PostmarkOutputParser(clocks.now())
-    with ExitStack() as stack:
-        with clocks.on_client_core():
-            program = children.running([find_program(), str(configuration)], cwd=directory, stdout=PIPE, stderr=STDOUT)
-            child = stack.enter_context(program)
+    transcript = PostmarkOutputParser(time.monotonic())
+    with children.running([find_program(), str(configuration)], cwd=directory, stdout=PIPE, stderr=STDOUT) as child:
         assert child.stdout is not None
         while True:
             if select.select([child.stdout], [], [], STEP_SECONDS)[0]:
                 if not (data := os.read(child.stdout.fileno(), 65536)):
                     break
-                transcript.feed(data.decode(errors="replace"), clocks.now())
-            on_progress(transcript.progress(clocks.now()))
+                transcript.feed(data.decode(errors="replace"), time.monotonic())
+            on_progress(transcript.progress(time.monotonic()))
         children.wait_for_end(child)
         moved = children.reap(child)
     counts = transcript.counts()

@@ -1,6 +1,7 @@
 """Replay PostMark's actions as system calls.  Unlike the program, a replay can pause between transactions."""
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,7 +16,6 @@ from qunfs.bench.jobs.postmark_program import require_size
 from qunfs.bench.jobs.postmark_trace import Action, ActionKind, endless
 from qunfs.bench.measure.job import Job, Run
 from qunfs.bench.measure.meter import Meter
-from qunfs.bench.prediction.clocks import REAL_TIME, Clocks
 from qunfs.bench.rows import Case, Cell, Kind
 from qunfs.bench.system import scratch_name
 from qunfs.protocol.model.errors import LocalError
@@ -33,7 +33,6 @@ class PostMarkSlices(Job):
     """PostMark's transactions, replayed in time slices.  They give the speeds of the PostMark of the same size."""
 
     is_sliced: ClassVar[bool] = True
-    is_predictable: ClassVar[bool] = True
 
     files: int = PostMark.files
     transactions: int = PostMark.transactions
@@ -54,7 +53,7 @@ class PostMarkSlices(Job):
         with target.mounted() as (top,):
             directory = top / scratch_name()
             directory.mkdir()
-            replay = PostmarkReplay(directory, self.files, target.clocks)
+            replay = PostmarkReplay(directory, self.files)
             replay.run(1)
 
             def run(meter: Meter) -> None:
@@ -68,9 +67,8 @@ class PostMarkSlices(Job):
 class PostmarkReplay:
     """PostMark's endless transactions in a directory.  The very first one creates all the initial files."""
 
-    def __init__(self, directory: Path, files: int, clocks: Clocks = REAL_TIME) -> None:
+    def __init__(self, directory: Path, files: int) -> None:
         self._directory = directory
-        self._clocks = clocks
         self._transactions = endless(files)
         self._sizes: dict[str, int] = {}
 
@@ -79,11 +77,10 @@ class PostmarkReplay:
         actions = [action for transaction in islice(self._transactions, count) for action in transaction]
         # Write random bytes, because block servers do not store all-zero blocks.
         contents = [os.urandom(action.size) for action in actions]
-        with self._clocks.on_client_core():
-            began = self._clocks.now()
-            for action, data in zip(actions, contents, strict=True):
-                self._perform(action, data)
-            return self._clocks.now() - began
+        began = time.monotonic()
+        for action, data in zip(actions, contents, strict=True):
+            self._perform(action, data)
+        return time.monotonic() - began
 
     def _perform(self, action: Action, data: bytes) -> None:
         path = self._directory / action.name

@@ -19,6 +19,6 @@ class ProtocolJob(Job):
         return Needs(is_temporary=True)
 
     def suits(self, cell: Cell) -> bool:
-        # Only mounts are behind the delay line, obey simulated clocks, and have options.
-        is_for_mounts = cell.delay_line or cell.prediction or cell.also
+        # Only mounts are behind the delay line, and have options.
+        is_for_mounts = cell.delay_line or cell.also
         return super().suits(cell) and cell.fault in self.faults and not is_for_mounts

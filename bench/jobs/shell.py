@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice, pairwise
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Final
 
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
@@ -57,8 +57,6 @@ class Shell(Job):
     ``prepare`` runs before it, untimed, on a mount of its own, so that the command starts with empty caches.  With
     ``is_warm``, it runs on the command's first mount instead.
     """
-
-    is_predictable: ClassVar[bool] = True
 
     command: str
     output_directory: Callable[[], Path]
@@ -119,7 +117,7 @@ class Shell(Job):
         """Return each mount's output file for the next run, such as "b1-dead-2.txt"."""
         label = "plain" if cell.kind is Kind.DIRECTORY else cell.name.replace("=", "")
         label += " healthy" * (cell.b is not None and cell.fault is Fault.HEALTHY)
-        name = re.sub(r"\W+", "-", label + " predicted" * bool(cell.prediction)).strip("-")[-60:]
+        name = re.sub(r"\W+", "-", label).strip("-")[-60:]
         self._runs[name] += 1
         first = self.output_directory() / f"{name}-{self._runs[name]}.txt"
         return [first, *(first.with_suffix(f".rank-{rank}.txt") for rank in range(1, cell.mounts))]

@@ -25,8 +25,6 @@ class Job:
     """True if a fault should strike during the run.  Otherwise it strikes before."""
     is_sliced: ClassVar[bool] = False
     """True if a run takes only tens of milliseconds.  There are then many rounds, and nothing but the speed is kept."""
-    is_predictable: ClassVar[bool] = False
-    """True if it uses only a mount, and is timed by the target's clocks and on their core, as the meter does it."""
 
     @property
     def case(self) -> Case:

@@ -54,7 +54,6 @@ class _Used:
 
     timed: Timed
     length_s: float
-    paused_s: float
     mount_cpu_s: float
     others: float
     stolen: float
@@ -93,18 +92,17 @@ class Meter:
         before = usage.servers(target.server_pids(), target.statuses())
         mounts = usage.Processes(target.mount_pids())
         machine = usage.Machine(self._pids())
-        with self._strike.during(), target.clocks.on_client_core():
-            began, really_began = target.clocks.now(), time.monotonic()
+        with self._strike.during():
+            began = time.monotonic()
             yield timed
-            length_s = max(_SHORTEST_S, target.clocks.now() - began)
-            paused_s = max(0.0, time.monotonic() - really_began - length_s)
+            length_s = max(_SHORTEST_S, time.monotonic() - began)
         others, stolen = usage.Machine(self._pids()).lost_since(machine)
         mount_cpu_s = usage.Processes(target.mount_pids()).since(mounts)
         self._servers = usage.servers(target.server_pids(), target.statuses())
         pairs = list(zip(before, self._servers, strict=False))  # A resize changes their number.
         timed.seconds = timed.seconds or length_s
         grown = [late.since(early) for early, late in pairs]
-        used = _Used(timed, length_s, paused_s, mount_cpu_s, others * target.knows_processes, stolen, grown)
+        used = _Used(timed, length_s, mount_cpu_s, others * target.knows_processes, stolen, grown)
         self._parts[case or self._case][part] = used
         self.silent |= {server for server, pair in enumerate(pairs) if not all(one.status for one in pair)}
         self._server_mb = [usage.rss_mb(pid) for pid in target.server_pids() if pid]
@@ -188,7 +186,6 @@ class Meter:
             foreign_cpu=significant(foreign),
             stolen_cpu=significant(stolen),
             disturbed=foreign > FOREIGN_MAX,
-            paused_s=significant(sum(used.paused_s for used in parts)) if self._target.cell.prediction else None,
             struck_after_s=self._strike.struck_after_s,
             stall_ms=None if self._strike.struck_after_s is None else per(latency.max or 0, 1000) or None,
             lies=self._strike.lies,

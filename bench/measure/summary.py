@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, structs
 
-from qunfs.bench.prediction.estimate import Estimate, Repeat, estimate
 from qunfs.bench.rows import COMMAND, Case, Cell, Facts, Fault, Figures, Kind, Origin, Row, significant
 
 ROUNDS_MIN: Final = 3
@@ -82,11 +81,6 @@ class Line:
     why_no_share: str = ""
     added_ms: float | None = None
     """How much longer a PostMark transaction takes than at the first level."""
-    clocked: Sequence[Row] = ()
-    """The rows of the prediction's repeats."""
-    predicted: Estimate | None = None
-    predicted_added_ms: float | None = None
-    not_predicted: str | None = None
     is_peak: bool = False
     """Whether it is the fastest of several numbers of clients."""
 
@@ -151,7 +145,7 @@ def grouped[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]
 
 def summarize(rows: Sequence[Row]) -> list[Line]:
     """Return the lines of the measured rows, those with servers first."""
-    lines = [*map(_line, grouped((row for row in rows if not row.cell.prediction), _identity).values())]
+    lines = [*map(_line, grouped(rows, _identity).values())]
     plain = {(line.origin, line.case): line for line in lines if _is_plain(line)}
     lines = sorted((line for line in lines if not _is_plain(line)), key=lambda line: line.cell.b is None)
     for line in lines:
@@ -161,19 +155,13 @@ def summarize(rows: Sequence[Row]) -> list[Line]:
             line.comparison = comparison[0].origin
         for of_part in grouped(comparison, lambda line: line.part).values():
             _compare(sorted(of_part, key=_rank))
-    clocked = grouped((row for row in rows if row.cell.prediction), _identity)
-    for line in lines:
-        line.clocked = clocked.get(_identity([*line.runs, *line.slices][0]), ())
-    for line in lines:
-        _predict(line)
     return lines
 
 
 def _identity(row: Row) -> Hashable:
     """Return a key that is equal for the rows of a line.  A user's cluster may have any number of dead servers."""
     metric = row.figures.metric and structs.replace(row.figures.metric, value=0)
-    cell = structs.replace(row.cell, prediction=0)
-    return row.origin, row.case, cell, row.part, metric, len(row.facts.struck) if row.cell.cluster else 0
+    return row.origin, row.case, row.cell, row.part, metric, len(row.facts.struck) if row.cell.cluster else 0
 
 
 def _is_plain(line: Line) -> bool:
@@ -479,29 +467,6 @@ def _derive(line: Line, first: Line) -> None:
     # With several mounts, the inverse of the rate is not the time of a transaction.
     if line.case.workload == "postmark" and line.cell.mounts == line.case.clients == 1 and share.value:
         line.added_ms = added_ms(share.value * first_per_s, first_per_s)
-
-
-def _predict(line: Line) -> None:
-    """Set a line's prediction.  It stands only beside a measured share of the same first level."""
-    line.not_predicted = line.facts.not_predicted
-    first = line.first
-    if not (first and first.origin == line.origin and (line.clocked or first.clocked)):
-        return
-    firsts = grouped(first.clocked, lambda row: row.cell.prediction)
-    repeats = []
-    for number, rows in grouped(line.clocked, lambda row: row.cell.prediction).items():
-        if number in firsts:
-            ours, theirs = _line(rows), _line(firsts[number])
-            ours.is_sliced = theirs.is_sliced = bool(ours.slices)
-            if share := _share(ours, theirs, _speed_of):
-                repeats.append(Repeat(share.ratio.value, ours.figures, theirs.figures))
-    found = estimate(repeats, line.plain.figures if line.plain else None, is_first=line is first)
-    if isinstance(found, str):
-        line.not_predicted = line.not_predicted or found
-        return
-    line.predicted = found
-    if line.added_ms is not None:
-        line.predicted_added_ms = added_ms(found.share * found.first_per_s, found.first_per_s)
 
 
 def added_ms(per_s: float, first_per_s: float) -> float:

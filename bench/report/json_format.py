@@ -14,8 +14,6 @@ also repeats that at the top.  Only ``runs`` and ``turns`` are read back, and al
   marks the best number of them.  ``goodput_share``, ``p99_share`` and ``longest_wait_share`` are relative to the
   variant that ``baseline`` names.  ``why_no_share`` says why there is no ``share_of_first_level``.
 * ``plain`` has the records of a user's command in a plain directory, and ``plain_seconds`` its median time there.
-* ``predicted_runs`` has the runs and slices of the prediction, each with the number of its repeat in ``prediction``.
-  They are read back too.
 * ``loads`` are the numbers of the counters' clients, and ``missed`` the runs that were left out.
 * ``turns`` are the time slices, with ``rounds``, ``foreign_cpu``, ``disturbed`` and ``series``.  A series has the
   ``values`` of a ``measure`` (per second, or milliseconds for latency), their ``share`` of the first level's, and its
@@ -57,7 +55,6 @@ _COMPUTED: Final = {
 }
 _NO_SETTINGS: Final = {"label", "transactions_per_s", "checked"}
 """Fields that earlier releases wrote only into records, although they do not decide the work."""
-_OF_CLOCKED_RUNS: Final = ("seconds", "ops_per_s", "foreign_cpu", "paused_s")
 _REMEDY: Final = "correct the file, or measure again"
 
 
@@ -95,13 +92,7 @@ def records_of(lines: Sequence[Line]) -> Iterator[tuple[Line, Json]]:
             silent = row.facts.struck if row.cell.cluster or row.cell.fault is Fault.DEAD else ()
             runs.append({"round": row.round} | _run(line, row) | _given(silent=silent, parts=steps))
         record = configuration(line) | medians(line) | _given(parts=[*map(medians, parts)])
-        record |= _given(predicted_runs=[_clocked_run(row) for one in (line, *parts) for row in one.clocked])
         yield line, record | {"repeat": len(runs), "runs": runs}
-
-
-def _clocked_run(row: Row) -> Json:
-    figures = {name: getattr(row.figures, name) for name in _OF_CLOCKED_RUNS}
-    return _given(prediction=row.cell.prediction, round=row.round, part=row.part, is_slice=row.is_slice, **figures)
 
 
 def _given(**fields: object) -> Json:
@@ -132,21 +123,8 @@ def medians(line: Line) -> Json:
     found["uncertain"] = line.is_uncertain
     if line.added_ms is not None:
         found |= {"added_ms": line.added_ms, "paper_added_ms": paper.beside(line).get("added ms")}
-    if line.predicted or line.not_predicted:
-        found |= _prediction(line)
     sliced = line.is_sliced and line.value and significant(line.value.value)
     return found | _given(why_no_share=line.why_no_share, peak=line.is_peak, sliced_ops_per_s=sliced)
-
-
-def _prediction(line: Line) -> Json:
-    found = line.predicted
-    return {
-        "predicted_share": found and significant(found.share),
-        "predicted_error": found and significant(found.error),
-        "predicted_ops_per_s": found and significant(found.share * found.first_per_s),
-        "predicted_added_ms": line.predicted_added_ms,
-        "not_predicted": line.not_predicted,
-    }
 
 
 def _run(line: Line, row: Row) -> Json:
@@ -265,13 +243,6 @@ class _Job(Struct):
     job_variant: str = FUSE
 
 
-class _ClockedRun(Struct):
-    prediction: int
-    round: int
-    part: str = ""
-    is_slice: bool = False
-
-
 def load(path: Path) -> Json | None:
     """Return the document in a file, in any Unicode encoding, or None for another program's.  Raises LocalError."""
     try:
@@ -376,10 +347,6 @@ def _rows(origin: Origin, record: Json) -> Iterator[Row]:
         for part in (record.get("parts") or record.get("jobs", ())) if has_only_medians else run.get("parts", ()):
             name = part.get("operation") or part.get("job") or f"{part['contending_clients']} contending"
             yield replace(row, part=str(name), figures=_read_figures(part, _own_fields(part)))
-    for run in record.get("predicted_runs", ()):
-        about = records.convert(_ClockedRun, run)
-        row = _row(origin, record | {"prediction": about.prediction}, run, about.round)
-        yield replace(row, part=about.part, is_slice=about.is_slice)
 
 
 def _plain(origin: Origin, head: _Head, rows: Sequence[Row]) -> list[Row]:

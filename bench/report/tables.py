@@ -4,7 +4,6 @@ Each workload of a comparison gets one table.  What its lines share is in the ca
 its first columns.  It has only the columns in which some line has a figure.
 """
 
-import math
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -32,8 +31,6 @@ _MEANINGS: Final = {
     "speed": "Speed: relative to the lowest level with healthy servers, and the same settings.",
     "spread": "Spread: the lowest and highest run, or fifth of the time slices. The other figures are medians.",
     "added ms": "Added ms: how much longer a transaction takes than at the lowest level.",
-    "predicted": "Predicted: not measured. It is the speed with a machine for each server, from repeats with simulated "
-    "clocks. Another prediction should lie within the error. It has not been checked on separate machines.",
     "trips": "Trips: round trips to the replicas. Mount, client, busiest, servers: the processor time of the mounts, "
     "the clients, the busiest server, and all servers. All are for one operation, or one run of a command.",
     "stall ms": "Stall: the longest operation of any run.",
@@ -134,7 +131,7 @@ def _tables(lines: Sequence[Line]) -> list[Table]:
     """Return the table of some lines.  A single line's extra figures get another, with a row for each."""
     extra = _columns(lines, _extra)
     alike = {heading: cells[0] for heading, cells in extra.items() if len(set(cells)) == 1}
-    columns = _columns(lines, _value) | _shares(lines) | _columns(lines, _predicted)
+    columns = _columns(lines, _value) | _shares(lines)
     columns |= _columns(lines, _costs) | _columns(lines, _waits)
     columns |= {heading: cells for heading, cells in extra.items() if heading not in alike}
     theirs = _columns(lines, lambda line: {heading: number(value) for heading, value in paper.beside(line).items()})
@@ -155,7 +152,6 @@ def _tables(lines: Sequence[Line]) -> list[Table]:
 
 def _notes(lines: Sequence[Line]) -> list[str]:
     notes = [f"A speed is missing, because {line.why_no_share}." for line in lines if line.why_no_share]
-    notes += [plain(f"A prediction is missing: {line.not_predicted}.") for line in lines if line.not_predicted]
     if metric := lines[0].figures.metric:
         unit = f' as "{metric.unit}"' if metric.unit else ""
         better = "Less" if metric.less_is_better else "More"
@@ -221,16 +217,6 @@ def _shares(lines: Sequence[Line]) -> dict[str, Sequence[str]]:
         return cells
 
     return _columns(lines, cells_of)
-
-
-def _predicted(line: Line) -> _Cells:
-    if (found := line.predicted) is None:
-        return {}
-    # The error is rounded up, so that the printed interval holds the whole computed one.
-    percent = round(100 * found.share)
-    error = math.ceil(100 * found.error + abs(100 * found.share - percent))
-    text = f"{percent}% +-{error}" if error else f"{percent}%"
-    return {"predicted": text, "predicted added ms": number(line.predicted_added_ms)}
 
 
 def _costs(line: Line) -> _Cells:

@@ -9,20 +9,10 @@ from qunfs.bench.cells.pool import Pool
 from qunfs.bench.cells.target import Access, Strike, Target
 from qunfs.bench.measure.meter import Meter
 from qunfs.bench.measure.scheduler import Plan, Scheduler
-from qunfs.bench.prediction.clocks import Clocks
 from qunfs.bench.rows import Cell, Facts, Kind, Origin
 
 ORIGIN = Origin("qunfs bench", "", frozendict(), frozendict())
 PLAIN = Cell(kind=Kind.DIRECTORY)
-
-
-class ManualClocks(Clocks):
-    """A clock that shows ``seconds``."""
-
-    seconds = 0.0
-
-    def now(self):
-        return self.seconds
 
 
 class FakeTarget(Target):

@@ -170,7 +170,6 @@ def test_a_link_skips_other_text_and_stays_lost():
 @pytest.mark.parametrize(
     ("changes", "needs"),
     [
-        ({"prediction": 1}, Needs()),
         ({"kind": Kind.PBFT}, Needs()),
         ({"delay_ms": 1, "delay_line": True}, Needs()),
         ({}, Needs(is_used_up=True)),

@@ -178,5 +178,5 @@ def test_what_a_cell_cannot_do_is_refused(place, fields, needs, remedy):
 
 def test_which_cells_share_a_cluster():
     same = [{"fault": Fault.DEAD}, {"mounts": 4}, {"also": "nocto"}, {"delay_ms": 5, "delay_line": True}]
-    other = [{"copy": 1}, {"delay_ms": 5}, {"durability": "sync"}, {"prediction": 1}]
+    other = [{"copy": 1}, {"delay_ms": 5}, {"durability": "sync"}]
     assert [change for change in same + other if site_of(structs.replace(B1, **change)) == site_of(B1)] == same

@@ -31,15 +31,9 @@ def place(tmp_path: Path) -> Path:
     assert mounts.mounted_below(made) == []
 
 
-def bench(*words: object, cwd: Path | None = None, module: str = "qunfs.cli.main") -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", module, "bench", *map(str, words)]
+def bench(*words: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "qunfs.cli.main", "bench", *map(str, words)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S, cwd=cwd)
-
-
-def undisturbed(monkeypatch: pytest.MonkeyPatch) -> str:
-    """The ``module`` for a benchmark that must make its prediction on a busy machine too."""
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[3]))
-    return "tests.support.undisturbed"
 
 
 def result(*words: object, **options: Any) -> dict[str, Any]:

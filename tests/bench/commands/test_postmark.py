@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs.bench.commands import running
-from tests.bench.commands.commands import bench, result, undisturbed
+from tests.bench.commands.commands import bench, result
 from tests.support.commands import here
 from tests.support.disks import disk
 from tests.support.programs import needs, needs_fuse
@@ -70,12 +70,9 @@ def test_a_run_in_memory_is_marked(tmp_path):
 @pytest.mark.long
 @needs_fuse
 @needs("postmark")
-def test_several_levels_get_a_prediction(tmp_path, monkeypatch):
+def test_a_higher_level_gets_the_time_that_it_adds(tmp_path):
     words = ("-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
-    made = result("postmark", *words, "--prediction", module=undisturbed(monkeypatch))
-    for one in made["results"]:
-        assert [run["prediction"] for run in one["predicted_runs"] if run["ops_per_s"] > 0] == [1, 2, 3, 4, 5]
-        assert (one["predicted_share"] is None) == bool(one["not_predicted"])
+    made = result("postmark", *words)
     first, second = made["results"]
     assert second["added_ms"] == pytest.approx(1000 / second["ops_per_s"] - 1000 / first["ops_per_s"], abs=0.01)
 
@@ -103,8 +100,8 @@ def test_each_mount_runs_the_whole_workload(tmp_path):
 def test_the_flags_choose_the_cells(monkeypatch, words, cells):
     monkeypatch.setattr(running, "run", run := Mock())
     assert here("bench", "postmark", *words)[0] == 0
-    context, _, (_, chosen) = run.call_args.args
-    assert ([(cell.kind, cell.also) for cell in chosen], context.params["predict"]) == (cells, False)
+    _, _, (_, chosen) = run.call_args.args
+    assert [(cell.kind, cell.also) for cell in chosen] == cells
 
 
 @pytest.mark.quick

@@ -66,7 +66,6 @@ def test_a_lost_increment_is_noticed(monkeypatch):
 
 def test_cells_that_would_be_mislabelled_are_left_out():
     assert not Counter().suits(Cell(b=1, t=1, delay_ms=5, delay_line=True))
-    assert not Counter().suits(Cell(b=1, t=1, prediction=1))
     assert not Sync().suits(ALONE)
     assert not CounterVariant().suits(Cell(b=1, t=1, fault=Fault.LYING))
 

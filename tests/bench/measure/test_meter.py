@@ -7,7 +7,7 @@ import pytest
 from qunfs.bench.cells.target import Strike
 from qunfs.bench.measure.meter import Meter, latency_of
 from qunfs.bench.rows import Case
-from tests.bench.fakes import FakeTarget, ManualClocks
+from tests.bench.fakes import FakeTarget
 
 
 class Counting(FakeTarget):
@@ -23,9 +23,10 @@ class Counting(FakeTarget):
 
 
 @pytest.fixture
-def target(tmp_path):
+def target(tmp_path, monkeypatch):
     target = Counting(tmp_path)
-    target.clocks = ManualClocks()
+    target.seconds = 0.0
+    monkeypatch.setattr("qunfs.bench.measure.meter.time", Mock(monotonic=lambda: target.seconds))
     return target
 
 
@@ -38,7 +39,7 @@ def test_a_whole_is_the_sum_of_the_parts_that_count(target):
     for part, seconds in {"a": 1, "b": 3, "aside": 50}.items():
         with meter.timed(part) as timed:
             timed.operations, timed.is_in_whole = 10, part != "aside"
-            target.clocks.seconds += seconds
+            target.seconds += seconds
             target.frames += 10 * seconds
     found = [(part, one.ops_per_s, one.requests_per_op) for _, part, one in meter.results()]
     assert found == [("", 5, 2), ("a", 10, 1), ("b", 3.3333, 3), ("aside", 0.2, 50)]

@@ -14,7 +14,7 @@ def test_a_line_has_the_medians_and_any_flag():
         Figures(ops_per_s=rate, latency_us=Latency(p50=2 * rate), disturbed=rate == 20, extra=frozendict(n=rate))
         for rate in (10, 30, 20)
     ]
-    (line,) = summarize([*rows(level(0), *each), *rows(level(0, prediction=1), 5)])
+    (line,) = summarize(rows(level(0), *each))
     assert line.figures == each[2]
     assert line.value == (20, 10, 30, 3)
 
