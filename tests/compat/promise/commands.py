@@ -163,7 +163,7 @@ def breaks(old, new):
     for name, was in old.items():
         if name in new:
             yield from (f"{name}: {fault}" for fault in _narrowed(was, new[name]))
-        else:
+        elif (command := name.rpartition(" ")[0]) in new or command not in old:  # Options go with their command.
             yield f"{name}: gone"
     for name, now in new.items():
         command = name.rpartition(" ")[0]
