@@ -141,7 +141,7 @@ def _kind(before: str, after: str) -> str | None:
     after = "" if after in ("k", "m", "g", "x") else after
     rest, rates = re.subn(_RATE, "", f"{before} {after}")  # Without this, the "s" of "ops/s" would look like a time.
     if rates:
-        is_next = re.match(rf"\w* ?{_RATE}", after) if after else re.search(f"{_RATE}$", before)
+        is_next = re.match(rf"(?!x\b)\w* ?{_RATE}", after) if after else re.search(f"{_RATE}$", before)
         return "rate" if is_next and not re.search(f"{_TIME}|{_UNWANTED}", rest) else None
     if after:
         return "time" if re.fullmatch(rf"{_TIME}(/\w+| per \w+| elapsed| total| x)?", after) else None

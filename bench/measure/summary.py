@@ -32,6 +32,8 @@ _TELLING_CALLS: Final = 1000
 """Fewer reads and writes may be only those of the programs' starts."""
 _EXACT: Final = 1.01
 _STRAY_CPU_S: Final = 0.05
+_SLEEP_MIN_S: Final = 0.2
+"""A shorter command is not taken to sleep, since starting its programs may take that long."""
 _SLOWDOWN_MIN: Final = 1.5
 """A command whose healthy runs differ by this factor does not run for a set time."""
 
@@ -400,8 +402,10 @@ def _has_waited_instead(line: Line, plain: Line) -> bool:
 def _only_waits(lines: Sequence[Line], shortest_s: float, longest_s: float) -> bool:
     """Return whether a command sleeps, perhaps beside a process that it then kills, whose work nothing counts."""
     used = [_cpu_s(line) for line in lines if line.cell.b is not None]
-    added_s = max([SPREAD_MAX * shortest_s, *(mount_s / 2 for _, mount_s in used)])
-    is_idle = all(own_s < mount_s + _STRAY_CPU_S for own_s, mount_s in used)
+    # A mount may have to finish what the killed process has begun, which only the plain directory can show.
+    finishing_s = [mount_s / 2 for _, mount_s in used if len(used) < len(lines)]
+    added_s = max([SPREAD_MAX * shortest_s, *finishing_s])
+    is_idle = shortest_s > _SLEEP_MIN_S and all(own_s < mount_s + _STRAY_CPU_S for own_s, mount_s in used)
     return len(lines) > 1 and is_idle and longest_s - shortest_s < added_s
 
 
@@ -444,7 +448,7 @@ def _share(line: Line, baseline: Line, figure: Callable[[Row], float | None]) ->
         return None
     beside = dict(theirs if line.origin == baseline.origin else ())
     by_round = {round_: value / beside[round_] for round_, value in ours if round_ in beside}
-    # Earlier releases numbered a line's runs from 1 even if one was left out, so their rounds must match in full.
+    # Runs that were stored without their rounds count from 1 even if one was left out, so all rounds must match.
     if by_round and (is_sliced or len(by_round) == len(ours) == len(theirs)):
         ratio = _spread([*by_round.values()])
     elif is_sliced and line.first and line.first is baseline.first and baseline.shares[FIRST_LEVEL].ratio.low:

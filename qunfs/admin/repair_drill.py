@@ -21,6 +21,7 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.messages import Status, UpdateReply
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import mask_of
 
 _TIMEOUT_S: Final = 20.0
 _REFUSED: Final = "no drill: the top directory is busy or read-only, or was ever delegated; try again, or a new cluster"
@@ -43,8 +44,7 @@ class _CrashingClient(QuClient):
     def __init__(self, cluster: Cluster, name: str | None) -> None:
         super().__init__(cluster, name, REGISTRY)
         self._top = self.volume or ROOT
-        count = next(count for count in range(cluster.n + 1) if cluster.quorums.exceeds_faulty((1 << count) - 1))
-        self._chosen = list(range(count))
+        self._chosen: list[int] = []
         self._number: int | None = None
         """The update's request number, once it is being sent."""
         self._statuses: dict[int, Status] = {}
@@ -54,9 +54,12 @@ class _CrashingClient(QuClient):
         who = credentials_of(self.principal)
         objects = ((self._top, DIRECTORY_TYPE),)
         async with self.running():
+            for server in sorted(set(range(self.cluster.n)).difference(self.unreached())):
+                if not self.cluster.quorums.exceeds_faulty(mask_of(self._chosen)):
+                    self._chosen.append(server)
             with self._waiting:
                 await self.update(Call(VOID, objects, NO_ARGUMENT, who, self._top, everyone=True, only_if=self._begin))
-        if list(self._statuses.values()) != [Status.ACCEPTED] * len(self._chosen):
+        if not self._chosen or list(self._statuses.values()) != [Status.ACCEPTED] * len(self._chosen):
             raise LocalError(_REFUSED)
         return self._chosen
 

@@ -6,6 +6,7 @@ import os
 import pytest
 
 from qunfs.admin.repair_drill import leave_unfinished
+from qunfs.host import processes
 from tests.support.clusters import mounted, running
 from tests.support.programs import needs_fuse, qunfs
 
@@ -36,6 +37,13 @@ def test_it_refuses_a_directory_that_is_delegated(tmp_path):
             (mount / str(number)).mkdir()
         assert qunfs("drill", made.directory, "repair").returncode == 1
         assert len(os.listdir(mount)) == 30
+
+
+@pytest.mark.full
+def test_it_passes_over_a_server_that_is_down(tmp_path):
+    with running(tmp_path / "c", b=0, t=2) as made:
+        processes.stop(made, [0])
+        assert leave_unfinished(made, None) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("words", [("repair", "--server", 1), ("repair", "--", "true"), ("die",)])

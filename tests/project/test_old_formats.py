@@ -7,7 +7,13 @@ import pytest
 from tests.support.sources import ROOT, python_files
 
 MENTION = re.compile(r"\b(earl(y|ier)|old(er)?|previous|first|former)[\s#]+(releases?|qunfs)\b", re.IGNORECASE)
-ALLOWED = ("upgrade/", "protocol/model/protocol_numbers.py", "cli/upgrade.py", "admin/upgrade.py")
+ALLOWED = (
+    "upgrade/",
+    "protocol/model/protocol_numbers.py",
+    "bench/report/json_format.py",  # It turns saved results into rows.
+    "cli/upgrade.py",
+    "admin/upgrade.py",
+)
 """The last two are the command that replaces one release by another."""
 
 

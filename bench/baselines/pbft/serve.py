@@ -1,11 +1,11 @@
 """Run one PBFT replica: ``python -m qunfs.bench.baselines.pbft.serve DIR --server I``."""
 
 import argparse
-import json
 import logging
 import sys
 from pathlib import Path
 
+from qunfs.base import records
 from qunfs.bench.baselines.pbft import service
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.cli.main import plain_errors
@@ -20,7 +20,7 @@ def main() -> int:
     parser.add_argument("--server", type=int, required=True, help="number of the replica, from 0")
     parser.add_argument("--durability", choices=("sync", "async"), default="async")
     # A decoder would bypass the compiled constructor, and leave the missing fields at zero.
-    parser.add_argument("--tuning", type=lambda text: Tuning(**json.loads(text)), default="{}", metavar="JSON")
+    parser.add_argument("--tuning", type=lambda text: Tuning(**records.load(dict, text)), default="{}", metavar="JSON")
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     processes.raise_descriptor_limit()

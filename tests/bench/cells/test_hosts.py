@@ -21,8 +21,8 @@ from qunfs.bench.rows import Cell, Fault, Kind
 from qunfs.bench.system import interruptible
 from qunfs.cli.main import plain_errors
 from qunfs.protocol.model.errors import LocalError
+from tests.bench.cells.files_job import B0, B1, Files
 from tests.bench.cells.ssh_hosts import CHECKOUT, REAL_SSH, ssh_hosts
-from tests.bench.cells.test_pool import B0, B1, Files
 from tests.bench.fakes import measured, pool_in
 from tests.support.programs import needs_fuse
 

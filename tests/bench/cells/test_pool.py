@@ -5,26 +5,22 @@ import shlex
 import signal
 import subprocess
 import time
-from dataclasses import dataclass
 
 import pytest
 from msgspec import structs
 
 from qunfs.base.own_code import python_command
-from qunfs.bench.cells.mount_latencies import MountLatencies
 from qunfs.bench.cells.pool import site_of
 from qunfs.bench.cells.target import Needs
-from qunfs.bench.measure.job import Job
-from qunfs.bench.rows import Case, Cell, Fault, Kind
+from qunfs.bench.rows import Cell, Fault, Kind
 from qunfs.bench.system import mount, processes_of, temporary_replicas
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
+from tests.bench.cells.files_job import B0, B1, Files
 from tests.bench.fakes import PLAIN, measured, pool_in
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.full
-B0 = Cell(b=0, t=0, durability="async", contents="local")
-B1 = structs.replace(B0, b=1, t=1, contents="replicated")
 
 
 @pytest.fixture
@@ -32,21 +28,6 @@ def place(tmp_path):
     (place := tmp_path / "place").mkdir()
     yield place
     assert ([*place.iterdir()], processes_of(place)) == ([], [])
-
-
-@dataclass
-class Files(Job):
-    case = Case(workload="files", operation="write")
-
-    def run(self, target, meter):
-        waits = MountLatencies()
-        with waits.mounted(target) as top, meter.timed() as timed:
-            timed.operations = 30
-            for number in range(timed.operations):
-                (top / f"{number}").write_bytes(data := os.urandom(5000))
-                assert (top / f"{number}").read_bytes() == data
-                (top / f"{number}").unlink()
-        timed.latency_us = waits.bounds()
 
 
 @needs_fuse
@@ -125,6 +106,7 @@ def test_cells_without_servers(place):
     rivals = [Cell(kind=Kind.RIVAL, rival=name, directory=str(place)) for name in "xy"]
     cells = [PLAIN, Cell(kind=Kind.PASSTHROUGH), structs.replace(PLAIN, directory=str(place)), *rivals]
     rows = measured([Files()], cells, place, rival_mounts={"y": mount_command(place)}).rows
+    rows.sort(key=lambda row: cells.index(row.cell))
     assert [row.cell for row in rows] == cells
     assert [bool(row.figures.mount_cpu_us_per_op) for row in rows] == [False, True, False, False, True]
     with pool_in(place, rival_pids={"y": [os.getpid()]}) as pool:

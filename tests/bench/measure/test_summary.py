@@ -207,6 +207,7 @@ def test_a_command_without_reads_and_writes_shows_a_fixed_time_by_its_processor_
     [
         pytest.param((2, 2.03, 2.05), 0.004, 0.02, False, id="sleeps"),
         pytest.param((2, 2.2, 2.5), 0.004, 1.5, False, id="kills its worker"),
+        pytest.param((0.01, 0.011, 0.011), 0.004, 0.02, True, id="does very little"),
         pytest.param((2, 2.03, 2.05), 1.9, 0.1, True, id="computes"),
         pytest.param((0.1, 2, 2.05), 0.05, 1.5, True, id="creates so many files"),
     ],
