@@ -149,7 +149,8 @@ def summarize(rows: Sequence[Row]) -> list[Line]:
     """Return the lines of the measured rows, those with servers first."""
     lines = [*map(_line, grouped(rows, _identity).values())]
     plain = {(line.origin, line.case): line for line in lines if _is_plain(line)}
-    lines = sorted((line for line in lines if not _is_plain(line)), key=lambda line: line.cell.b is None)
+    lines = [line for line in lines if not _is_plain(line)]
+    lines.sort(key=lambda line: [*Kind].index(line.cell.kind) if line.cell.b is None else -1)
     for line in lines:
         line.plain = plain.get((line.origin, line.case))
     for comparison in _comparisons(lines):

@@ -39,7 +39,6 @@ _FORKED: Final = (
     "qunfs.cli.",
     "qunfs.daemons.",
     "qunfs.bench.adversary.",
-    "qunfs.bench.jobs.",
     "qunfs.bench.baselines.",
     "qunfs.bench.measure.",
     "tests.maintenance.resize.killed",

@@ -66,7 +66,7 @@ def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> 
     plots = tmp_path / "plots"
     file = tmp_path / "counter.json"
     brief = (*ONCE, "--seconds", "3")  # A projection needs a measurable CPU time, even on a busy machine.
-    ended = bench("counter", "--faults", "0", "--clients", "1", *brief, "--in", place, "--plot", plots, "--json", file)
+    ended = bench("counter", "--faults", "1", "--clients", "1", *brief, "--in", place, "--plot", plots, "--json", file)
     assert ended.returncode == 0, ended.stderr
     assert "projected" in ended.stdout
     assert json.loads(file.read_text()).keys() >= TOP
@@ -250,7 +250,7 @@ def test_an_interrupted_benchmark_leaves_nothing(place: Path, words: tuple[str, 
 
 def _is_under_way(place: Path) -> bool:
     """Whether client processes or PostMark run already."""
-    return any(place.glob("qunfs-*/scratch/*"))
+    return any(place.glob("qunfs-*/qunfs-*/scratch/*"))
 
 
 def test_shared_counters_are_compared_with_the_baseline(place: Path) -> None:

@@ -91,7 +91,7 @@ def test_postmark_and_work_keep_to_a_scratch_directory(desk):
 def test_an_interruption_leaves_nothing(desk):
     said = desk.run(f"""
         qunfs bench postmark {SMALL} --files 200 --transactions 20000 &
-        until ls /srv/tmp/*/mnt/[0-9]* >/dev/null 2>&1; do kill -0 $!; sleep 0.2; done
+        until ls /srv/tmp/*/*/*.mount/mnt/*/[0-9]* >/dev/null 2>&1; do kill -0 $!; sleep 0.2; done
         kill -INT $!; wait $! || echo "ended with $?"
     """)
     assert "nothing is left behind\nended with 130" in said

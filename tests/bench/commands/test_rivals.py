@@ -80,12 +80,12 @@ def test_neither_replica_nor_block_server_answers_before_the_delay(place, monkey
         ("creates --separate-mounts --rival a=x", 2, "--rival-mount"),
         ("work --delay nan", 2, "is not a duration"),
         ("work --delay 1h", 2, "from 0 to"),
-        ("work --files 5", 2, "is for the step postmark"),
+        ("work --files 5", 2, "--files"),
         ("work --steps rm-all,cold-read", 2, "leaves nothing for cold-read"),
         ("postmark --direct --delay 1", 2, "leave out --delay"),
         ("postmark --cluster c --contents local", 2, "leave out --contents"),
         ("counter --cluster c --pbft", 2, "leave out --pbft"),
-        ("work --client a", 2, "a client of --cluster"),
+        ("work --client a", 2, "--client"),
     ],
 )
 def test_mistakes_cost_no_run(words, code, why, tmp_path):

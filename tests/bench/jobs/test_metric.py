@@ -89,6 +89,7 @@ def test_a_part_of_a_number_is_not_taken_for_the_whole(outputs, pattern, text):
         r"errors/s: (\d+)",
         r"(\d+) conflicts/s",
         r"(\d+) .* seconds",
+        r"(\d+) .* per second",
         r"(\d+) seconds of video",
         r"ops/s.* (\d+)",
         r"ops_sec=(\d+)",
