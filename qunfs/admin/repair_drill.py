@@ -54,7 +54,8 @@ class _CrashingClient(QuClient):
         who = credentials_of(self.principal)
         objects = ((self._top, DIRECTORY_TYPE),)
         async with self.running():
-            for server in sorted(set(range(self.cluster.n)).difference(self.unreached())):
+            await self.first_connections(_TIMEOUT_S)
+            for server in sorted(set(range(self.cluster.n)).difference(self.why_unreached())):
                 if not self.cluster.quorums.exceeds_faulty(mask_of(self._chosen)):
                     self._chosen.append(server)
             with self._waiting:

@@ -2,13 +2,28 @@
 
 import json
 import os
+from contextlib import suppress
 
 import pytest
 
 from qunfs.admin.repair_drill import leave_unfinished
 from qunfs.host import processes
+from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
-from tests.support.programs import needs_fuse, qunfs
+from tests.support.programs import eventually, needs_fuse, qunfs
+
+
+def drilled(cluster):
+    """A server that has just started may still say that it is busy, and the drill then asks to try again."""
+    chosen = []
+
+    def is_done():
+        with suppress(LocalError):
+            chosen.extend(leave_unfinished(cluster, None))
+        return bool(chosen)
+
+    eventually(is_done)
+    return chosen
 
 
 @pytest.mark.full
@@ -18,7 +33,7 @@ def test_the_next_update_repairs_the_top_directory_and_nothing_has_changed(tmp_p
         (mount / "kept").write_text("text")
         before = mount.stat()
         for _ in range(2):  # The second drill repairs what the first has left.
-            assert leave_unfinished(made, None) == [0, 1]
+            assert drilled(made) == [0, 1]
         assert mount.stat() == before
         out = tmp_path / "out"
         assert qunfs("trace", mount, "--protocol", "--json", "-o", out, "--", "mkdir", mount / "new").returncode == 0
@@ -43,7 +58,7 @@ def test_it_refuses_a_directory_that_is_delegated(tmp_path):
 def test_it_passes_over_a_server_that_is_down(tmp_path):
     with running(tmp_path / "c", b=0, t=2) as made:
         processes.stop(made, [0])
-        assert leave_unfinished(made, None) == [1, 2, 3]
+        assert drilled(made) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("words", [("repair", "--server", 1), ("repair", "--", "true"), ("die",)])

@@ -18,7 +18,7 @@ from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
-BENCHMARKS = ("counter", "nfs", "postmark", "contention", "scale", "sync", "compare", "report")
+BENCHMARKS = ("counter", "nfs", "postmark", "contention", "work", "creates", "attack", "room", "compare", "report")
 COMMANDS = [
     *(
         "init",

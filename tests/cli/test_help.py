@@ -56,7 +56,7 @@ def test_the_example_is_the_readmes() -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("command", ["", "mount", "help", "snapshot restore", "bench nfs-server", *GROUPS])
+@pytest.mark.parametrize("command", ["", "mount", "help", "snapshot restore", "bench compare", *GROUPS])
 def test_the_help_command_prints_the_same_as_the_option(command: str) -> None:
     assert shown("help", *command.split()).split() == shown(*command.split(), "--help").split()
 

@@ -20,7 +20,8 @@ CLIENT = Origin(False, 1, 1)
 
 def test_a_fault_must_follow_its_announcement():
     stages = ["", ANNOUNCED, Fault.LIE, Fault.DIE, Fault.SLOW]
-    allowed = {order: [stage for stage in stages if may_follow(stage, Order(order))] for order in (ANNOUNCED, *Fault)}
+    orders = [ANNOUNCED, *(fault for fault in Fault if fault is not Fault.REPAIR)]  # That one is a client's.
+    allowed = {order: [stage for stage in stages if may_follow(stage, Order(order))] for order in orders}
     assert allowed == {ANNOUNCED: [""], "lie": [ANNOUNCED], "die": [ANNOUNCED], "slow": [ANNOUNCED], "stop": stages}
 
 
