@@ -19,7 +19,8 @@ def injector(b, t, status=lambda: {"method": 0}):
     return FaultInjector(servers, launcher := Mock()), launcher
 
 
-def test_the_moment_of_a_fault_is_on_the_clock_of_its_run():
+def test_the_moment_of_a_fault_is_on_the_clock_of_its_run(monkeypatch):
+    monkeypatch.setattr("qunfs.bench.cells.faults.time", Mock(monotonic=lambda: 7.0))
     served = count()
     faults, launcher = injector(0, 1, lambda: {"method": next(served)})
     struck = threading.Event()
@@ -28,7 +29,7 @@ def test_the_moment_of_a_fault_is_on_the_clock_of_its_run():
         for _ in range(2):
             with strike.during():
                 assert struck.wait(60)
-    assert (strike.struck_after_s is not None, launcher.kill.call_count) == (True, 1)
+    assert (strike.struck_after_s, launcher.kill.call_count) == (0, 1)
 
 
 def test_a_liar_and_a_crash_strike_different_servers_which_are_then_restored():
