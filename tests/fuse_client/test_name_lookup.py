@@ -150,47 +150,12 @@ async def test_a_name_is_not_looked_up_only_if_an_exclusive_create_follows(
         assert (await site.mount.lookup(top, b"theirs", site.user)).st_ino == theirs
 
 
-@pytest.mark.parametrize("way_around", [None, "a subdirectory", "a delegation", "the sticky bit"])
-async def test_an_open_asks_for_a_busy_directory_only_if_it_could_get_around_its_mode(site, monkeypatch, way_around):
-    top = await busy_directory(site, 1)
-    if way_around == "a subdirectory":
-        await site.tree(top, b"sub", 0)
-    if way_around == "the sticky bit":
-        await site.other.setattr(OWNER, top, sattr3(mode=0o1777))
-    await site.stat(ROOT, b"t")
-    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
+async def test_an_open_notices_a_chmod_of_a_contended_directory_at_once(site, monkeypatch):
+    """The path may go on with ``..``, and then no later request would check the search permission."""
     site.call = OPEN
     site.mount._service.is_crowded = lambda _: True
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
-    if way_around == "a delegation":
-        monkeypatch.setattr(site.mount._files.write_back, "lease", lambda: b"lease")
-    site.core.calls.clear()
-    entry = await site.mount.lookup(ROOT, b"t", site.user)
-    if way_around:
-        assert entry.st_mode & 0o777 == 0o600
-    else:
-        assert site.asked() == {}
-        assert await errno_of(site.mount.lookup(top, b"f0", site.user)) == errno.EACCES
-
-
-async def test_an_open_that_has_passed_a_cached_mode_gets_no_former_subdirectory(site, monkeypatch):
-    elsewhere = await site.tree(ROOT, b"elsewhere", 0)
-    top = await busy_directory(site, 0)
-    await site.tree(top, b"sub", 0)
-    await site.stat(top, b"sub")
-    await site.other.rename(OWNER, top, b"sub", elsewhere, b"sub")
-    await site.stat(ROOT, b"t")
-    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
-    site.call = OPEN
-    site.mount._service.is_crowded = lambda obj: obj == top
-    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
-    assert (await site.mount.lookup(ROOT, b"t", site.user)).st_mode & 0o777 == 0o755
-    monkeypatch.setattr(name_lookup, "call_of", caller_syscalls.call_of)
-    await site.other.mkdir(Credentials(0, 0), top, b"new", sattr3())
-    for _ in range(2):  # The kernel repeats a LOOKUP that has failed to revalidate a name.
-        assert await errno_of(site.mount.lookup(top, b"sub", site.user)) == errno.EACCES
-    await site.mount.lookup(ROOT, b"elsewhere", site.user)
-    assert not site.mount._name_lookup._has_passed(site.user.pid, top)
+    assert await mode_after_chmod(site, 0o700, 0o600, is_listing=True) == 0o600
 
 
 async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):

@@ -36,26 +36,6 @@ def leased_names_take_any_cached_mode() -> None:
     returns(directories.Directories.opened_by, True, inside=name_lookup.NameLookup._from_parent)
 
 
-@mutant(
-    "an open passes a cached mode only where the replicas check it",
-    NAMES,
-    f"{LOOKUPS}an_open_asks_for_a_busy_directory_only_if_it_could_get_around_its_mode",
-)
-def opens_take_any_cached_mode() -> None:
-    """After another mount has closed a directory, files in its subdirectories can be opened for a second."""
-    returns(name_lookup.NameLookup._is_searched_anew, True)
-
-
-@mutant(
-    "a refused lookup gives no former subdirectory",
-    NAMES,
-    f"{LOOKUPS}an_open_that_has_passed_a_cached_mode_gets_no_former_subdirectory",
-)
-def former_subdirectories_are_known() -> None:
-    """An open follows an outdated name, through a directory that another mount has closed."""
-    returns(name_lookup.NameLookup._has_passed, False)
-
-
 @mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")
 def leased_names_take_modes_that_refuse() -> None:
     """An open fails with EACCES after another mount has granted the right."""
