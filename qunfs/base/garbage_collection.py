@@ -19,6 +19,11 @@ def collect_rarely() -> None:
         gc.unfreeze()
         gc.collect()
     gc.freeze()
+    raise_threshold()
+
+
+def raise_threshold() -> None:
+    """Collect rarely, but exempt nothing yet, so that a daemon's first :func:`collect_rarely` has nothing to scan."""
     gc.set_threshold(_OBJECTS)
     skip_at_exit()
 

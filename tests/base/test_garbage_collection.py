@@ -36,6 +36,15 @@ elif sys.argv[1] == "--version":
 
     with contextlib.suppress(SystemExit):
         main()
+elif sys.argv[1] == "daemon":
+    from qunfs.cli import main
+
+    def start(words):
+        Cache()
+        garbage_collection.collect_rarely()
+
+    main.run = start
+    main.main()
 cache = Cache()
 """
 
@@ -46,6 +55,10 @@ def said_by(how: str) -> str:
 
 def test_a_process_that_served_ends_without_taking_its_caches_apart() -> None:
     assert (said_by("serving"), said_by("otherwise")) == ("", "taken apart\n")
+
+
+def test_a_daemon_starts_without_a_full_collection() -> None:
+    assert "taken apart" not in said_by("daemon")
 
 
 def test_a_command_ends_without_taking_its_modules_apart() -> None:

@@ -23,7 +23,7 @@ ASYNC = ["--durability", "async"]
 @pytest.fixture(autouse=True)
 def default_garbage_collector(monkeypatch):
     """Keep a command that runs in pytest's process from scanning its whole heap and retuning it for later tests."""
-    monkeypatch.setattr(main, "collect_rarely", lambda: None)
+    monkeypatch.setattr(main, "raise_threshold", lambda: None)
 
 
 def here(*words: object) -> tuple[int, str]:
