@@ -23,17 +23,26 @@ from qunfs.protocol.model.errors import LocalError
 MOUNTS_SECONDS_MAX: Final = 15.0
 
 
-def reload_replicas(cluster: Cluster, pause_s: float, show: Callable[[str], None]) -> list[int]:
+def reload_replicas(
+    cluster: Cluster, pause_s: float, show: Callable[[str], None], *, together: bool = False
+) -> list[int]:
     """Make this machine's running replicas reload cluster.toml one at a time, and return their indexes.
 
-    The replica with the newest keys comes last.  Raises a LocalError that names the replicas that did not reload.
+    The replica with the newest keys comes last.  If no keys have changed, they may all reload ``together``.  Raises a
+    LocalError that names the replicas that did not reload.
     """
     running = sorted(running_here(cluster), key=lambda server: _keys_mtime(cluster, server))
     refused: list[str] = []
-    for place, server in enumerate(running):
+    ordered = {}
+    for server in running if together else ():
+        try:
+            ordered[server] = reloading.order(cluster, server)
+        except LocalError as error:
+            refused.append(str(error))
+    for place, server in enumerate(ordered if together else running):
         show(f"{place} of {len(running)} replicas have reloaded it")
         try:
-            reply = reloading.reload(cluster, server)
+            reply = ordered[server]() if together else reloading.reload(cluster, server)
         except LocalError as error:
             refused.append(str(error))
             continue

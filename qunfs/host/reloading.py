@@ -23,9 +23,14 @@ def reload(cluster: Cluster, server: int, seconds_max: float = RELOAD_SECONDS_MA
 
     Raises LocalError if the replica exits or does not report in time.
     """
+    return order(cluster, server, seconds_max)()
+
+
+def order(cluster: Cluster, server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> Callable[[], Record | None]:
+    """Begin a :func:`reload`, and return the function that awaits its result.  Both raise LocalError."""
     first = processes.replica(cluster, server)
     if first.pid is None:
-        return None
+        return lambda: None
     end = time.monotonic() + seconds_max
 
     def awaited(is_awaited: Callable[[Record], object]) -> Record:
@@ -41,4 +46,4 @@ def reload(cluster: Cluster, server: int, seconds_max: float = RELOAD_SECONDS_MA
 
     before = awaited(lambda _: True)  # SIGHUP would kill a replica that has only just started.
     processes.signal_daemon(first, signal.SIGHUP)
-    return awaited(lambda now: now.reads > before.reads and (now.refused or now.version >= cluster.version))
+    return lambda: awaited(lambda now: now.reads > before.reads and (now.refused or now.version >= cluster.version))

@@ -16,12 +16,13 @@ from pathlib import Path
 import pytest
 import trio
 
+from qunfs.admin import membership_changes
 from qunfs.bench.jobs.counter_calls import increment_of
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, config_updates, create, load
 from qunfs.host import mounts, processes, reloading
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.errors import KeysRefused
+from qunfs.protocol.model.errors import KeysRefused, LocalError
 from tests.support.bundles import bundle_of, unpacked
 from tests.support.clusters import running, status
 from tests.support.killing import kill_replica
@@ -338,3 +339,30 @@ def test_a_server_starts_again_when_a_file_that_does_not_fit_its_data_is_restore
         done("up", ours, "--durability", "async")
     finally:
         done("down", ours)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("together", "expected"),
+    [(False, "order0 await0 order1 order2 await2"), (True, "order0 order1 order2 await0 await2")],
+)
+def test_a_replica_that_fails_to_reload_is_named_and_holds_up_no_other(tmp_path, monkeypatch, together, expected):
+    steps = []
+
+    def order(_cluster, server, *_):
+        steps.append(f"order{server}")
+        if server == 1:
+            raise LocalError("first")
+
+        def result():
+            steps.append(f"await{server}")
+            if server == 0:
+                raise LocalError("second")
+
+        return result
+
+    monkeypatch.setattr(reloading, "order", order)
+    monkeypatch.setattr(membership_changes, "running_here", lambda _: [0, 1, 2])
+    with pytest.raises(LocalError) as raised:
+        membership_changes.reload_replicas(create(tmp_path / "c", b=0, t=1), 0.0, lambda _: None, together=together)
+    assert (steps, set(str(raised.value).split("; "))) == (expected.split(), {"first", "second"})
