@@ -3,7 +3,7 @@
 A resize copies the data while mounts work.  Then it *seals* the old servers, which refuse all clients from then on.
 """
 
-import re
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -18,7 +18,6 @@ from qunfs.bench.rows import Case, Cell, Scalar
 from qunfs.protocol.model.errors import LocalError
 
 _SEALING: Final = "sealing the old servers"
-_PAUSED: Final = re.compile(r"the servers paused for ([\d.]+) s")
 
 
 @dataclass
@@ -43,14 +42,14 @@ class Resize(WholeClusterJob):
             tree.speed(self.alone_s)
             alone_per_s = tree.speed(self.alone_s)
             target.servers.forget()
-            ran = tree.command("resize", f"resize -b {self.to}", pause_s=0)
+            ran = tree.command("resize", f"resize -b {self.to} --json", pause_s=0)
             tree.transaction()
         sealed = next((at for line, at in ran.lines.items() if line.startswith(_SEALING)), None)
         if sealed is None:
             raise LocalError("qunfs resize did not report when it sealed the old servers")
-        paused = _PAUSED.search("\n".join(ran.lines))
+        (record,) = (json.loads(line) for line in ran.lines if line.startswith("{"))
         meter.whole().extra |= effect_on_mount(Span(ran.began, sealed), ran.waits)
-        meter.whole().extra |= {"alone_per_s": alone_per_s, "servers_pause_s": float(paused[1]) if paused else None}
+        meter.whole().extra |= {"alone_per_s": alone_per_s, "servers_pause_s": record["pause_s"]}
 
 
 def effect_on_mount(copy: Span, waits: Sequence[Span]) -> dict[str, Scalar]:

@@ -88,6 +88,20 @@ def test_what_cannot_be_done_changes_nothing(tmp_path, words, why):
 
 
 @pytest.mark.full
+def test_all_servers_use_the_final_file_and_the_record_has_the_pause(tmp_path):
+    c = tmp_path / "c"
+    with running(c):
+        before = {"b": 0, "t": 0, "n": 1, "pause_s": None}
+        assert reported("resize", c) == reported("resize", c, "-t", 1, "--dry-run") == (0, before)
+        code, record = reported("resize", c, "-t", 1)
+        assert record.pop("pause_s") is not None
+        assert (code, record) == (0, {"b": 0, "t": 1, "n": 4})
+        after = cluster.load(c)
+        records = [processes.replica(after, server).record for server in range(after.n)]
+        assert {(one.reads, one.version) for one in records} == {(1, after.version)}
+
+
+@pytest.mark.full
 @needs_fuse
 def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
     c = tmp_path / "c"
