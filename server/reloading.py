@@ -9,6 +9,7 @@ import signal
 from collections.abc import Callable
 
 from qunfs.cluster import Cluster
+from qunfs.cluster.file import file_hash
 from qunfs.cluster.history import link_of
 from qunfs.cluster.watcher import ConfigWatcher
 from qunfs.host import daemon_records
@@ -28,6 +29,8 @@ class ReplicaConfig:
     def __init__(self, cluster: Cluster, server: int, apply: Callable[[Cluster], None], reads: int = 0) -> None:
         self.cluster = cluster
         self.file_hash = link_of(cluster)[1]
+        self.file_sha256 = file_hash(cluster.content)
+        """The hash by which this replica vouches for its file.  Unlike ``file_hash``, it covers every setting."""
         self.reads = reads
         """Number of times this process has been told to reload cluster.toml."""
         self.on_reload: Callable[[Cluster], None] | None = None
@@ -63,6 +66,7 @@ class ReplicaConfig:
             raise LocalError(f"server {self._server} is to listen on {address}: restart it")
         self._apply(new)
         self.file_hash = link_of(new)[1]
+        self.file_sha256 = file_hash(new.content)
         self.cluster = new
         if self.on_reload is not None:
             self.on_reload(new)

@@ -4,7 +4,6 @@
 terms *card* and *server set* are explained in :mod:`qunfs.cluster.model`.
 """
 
-import hashlib
 import itertools
 from collections.abc import Container
 from dataclasses import dataclass, replace
@@ -17,7 +16,6 @@ from qunfs.cluster.config_updates import installing_cards
 from qunfs.cluster.file import load, parse, read
 from qunfs.cluster.history import follows, is_altered, link_of
 from qunfs.cluster.key_files import holds_keys
-from qunfs.cluster.lenient_toml import decoded
 from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
@@ -34,11 +32,6 @@ class Review:
     new: Cluster
     earlier: list[Cluster]
     lines: list[str]
-
-
-def file_hash(content: bytes) -> str:
-    """Return the SHA-256 of a cluster.toml as UTF-8 with Unix line ends, which e-mail may have converted."""
-    return hashlib.sha256(decoded(content).encode()).hexdigest()
 
 
 def review(directory: Path, content: bytes, source: Path) -> Review:

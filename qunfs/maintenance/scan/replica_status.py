@@ -78,6 +78,9 @@ class ReplicaStatus:
         self.file_version = version if type(version) is int and version > 0 else None
         self.file_hash = digest if isinstance(digest, str) else None
         """Hash of the cluster.toml that the replica uses, whose version number is ``file_version``."""
+        sha256 = self.values.get("file_sha256")
+        self.file_sha256 = sha256 if isinstance(sha256, str) else None
+        """SHA-256 of that file, or None for a release that neither serves it nor takes proposals."""
         self.release = str(self.values.get("release", "unknown"))[:_RELEASE_MAX]
         self.protocol = int(self.count("protocol"))
         """The protocol number in the replica's cluster.toml."""
