@@ -7,12 +7,14 @@
 * ``history.py``, ``fork_check.py``, ``reload_check.py`` and ``origin.py`` refuse an outdated, forked or copied file.
 * ``keys.py`` writes private keys, and ``key_files.py`` reads them.
 * ``bundling.py``, ``cards.py`` and ``accepting.py`` carry keys and the file from one machine to another.
+* ``unreviewed.py`` decides which proposed files an operator has accepted in advance.
 
 A host needs only cluster.toml and the directories of the principals that run on it::
 
     DIR/cluster.toml                          public: quorums, addresses, certificates, rights, times, root attributes
     DIR/cluster.toml.old                      the file as it was before the last change
     DIR/cluster.toml.taken                    the last version that this machine accepted; each server keeps one too
+    DIR/unreviewed.toml                       the admin's key that this machine trusts, and for which kinds of change
     DIR/origin                                the directory's own path and inode number, which expose a copy
     DIR/cards/ID/                             private keys from ``qunfs card``, until cluster.toml names them
     DIR/servers/I/{cert.pem,key.pem,mac.key}  private to server I (0700); its data goes to servers/I/data

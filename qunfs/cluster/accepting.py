@@ -5,13 +5,13 @@ terms *card* and *server set* are explained in :mod:`qunfs.cluster.model`.
 """
 
 import itertools
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from qunfs.base import lookups
 from qunfs.base.paths import absolute, sync_directory
-from qunfs.cluster import cards, config_diff, fork_check, keys
+from qunfs.cluster import bundling, cards, config_diff, fork_check, keys
 from qunfs.cluster.config_updates import installing_cards
 from qunfs.cluster.file import load, parse, read
 from qunfs.cluster.history import follows, is_altered, link_of
@@ -32,10 +32,15 @@ class Review:
     new: Cluster
     earlier: list[Cluster]
     lines: list[str]
+    private: Mapping[str, bytes]
+    """The other files of a bundle, by their paths in the directory."""
 
 
-def review(directory: Path, content: bytes, source: Path) -> Review:
-    """Check the bytes read from ``source`` against a cluster directory, without changing it.  Raises LocalError."""
+def review(directory: Path, content: bytes, source: Path, private: Mapping[str, bytes] = frozendict()) -> Review:
+    """Check the bytes read from ``source`` against a cluster directory, without changing it.  Raises LocalError.
+
+    If ``source`` is a bundle, ``content`` is its cluster.toml and ``private`` has its other files.
+    """
     from qunfs.cluster.public_keys import require_distinct
 
     new = replace(parse(source, content), directory=absolute(directory))
@@ -49,7 +54,7 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
             raise LocalError(f"{source}: {reason}; {_REMEDY}")
     require_distinct(new, _REMEDY)
     _require_unused_cards(new, source)
-    roles = _own_servers(new)
+    roles = _own_servers(new) | bundling.checked_roles(new, private, source)
     if not (current or roles or lookups.is_dir(new.client_directory(new.client().name))):
         raise LocalError(f"{source}: names no keys in {directory}; use the directory of qunfs card, or {_REMEDY}")
     # A file that was only copied into the directory has never been reviewed.
@@ -62,7 +67,7 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
             lines += [f"  {change}" for change in changes or ["changes no setting"]]
     if current:
         lines += _stopped_servers(current[0], roles)
-    return Review(content, source, new, earlier, [*lines, *roles.values(), *new.times.warnings()])
+    return Review(content, source, new, earlier, [*lines, *roles.values(), *new.times.warnings()], private)
 
 
 def _stopped_servers(old: Cluster, remaining_labels: Container[str]) -> list[str]:
@@ -131,18 +136,26 @@ def _own_servers(cluster: Cluster) -> dict[str, str]:
 def install(reviewed: Review) -> Cluster:
     """Install the reviewed bytes and the waiting keys that they name.  After a failure, this can be repeated."""
     directory = reviewed.new.directory
-    path = directory / FILE_NAME
     try:
+        if reviewed.private:
+            directory.mkdir(parents=True, exist_ok=True)
         with keys.lock_directory(directory):
-            if review(directory, reviewed.content, reviewed.source).lines != reviewed.lines:
+            if review(directory, reviewed.content, reviewed.source, reviewed.private).lines != reviewed.lines:
                 raise LocalError(f"nothing installed: {directory} changed during the review; run this again")
-            mode = path.stat().st_mode & 0o777 if lookups.exists(path) else 0o644
+            bundling.install(directory, reviewed.private)
             with installing_cards(reviewed.new):
-                saved = read(path) if lookups.exists(path) else None
-                if saved is not None and saved != reviewed.content:
-                    keys.replace(path.with_name(f"{FILE_NAME}.old"), saved, mode)
-                keys.replace(path, reviewed.content, mode)
-                sync_directory(directory)
+                write(reviewed)
             return load(directory)
     except OSError as error:
-        raise LocalError(f"{error.filename or path}: {error.strerror}; correct that, and run this again") from error
+        where = error.filename or directory
+        raise LocalError(f"{where}: {error.strerror}; correct that, and run this again") from error
+
+
+def write(reviewed: Review) -> None:
+    """Replace cluster.toml, and keep the present one as ``.old``.  The caller holds the lock.  Raises OSError."""
+    path = reviewed.new.directory / FILE_NAME
+    mode = path.stat().st_mode & 0o777 if lookups.exists(path) else 0o644
+    if lookups.exists(path) and (saved := read(path)) != reviewed.content:
+        keys.replace(path.with_name(f"{FILE_NAME}.old"), saved, mode)
+    keys.replace(path, reviewed.content, mode)
+    sync_directory(path.parent)
