@@ -1,12 +1,118 @@
 """Exchange cluster.toml with the replicas.  These functions block, and use connections of their own."""
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
 
-from qunfs.admin.health.direct_queries import RequestBatch
-from qunfs.cluster import Cluster
-from qunfs.cluster.file import file_hash
-from qunfs.net.config_messages import FETCH, FILE
+from qunfs.admin.health.direct_queries import RequestBatch, keys_here, status_as
+from qunfs.admin.health.replicas import OTHER_RELEASE, ClusterStatus
+from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster.file import file_hash, parse, read
+from qunfs.cluster.model import is_upkeep_client
+from qunfs.net.config_messages import CONTENT_BYTES_MAX, FETCH, FILE, OUTCOME, PROPOSE, Outcome
 from qunfs.net.tls import TlsIdentity
+from qunfs.protocol.model.errors import LocalError
+
+_OUTCOME_SECONDS: Final = 10.0
+"""How long a replica may take to store a proposal, or to install it and reload."""
+_OUTCOMES: Final = {bytes([OUTCOME, outcome]): outcome for outcome in Outcome}
+_FAILURES: Final = {
+    Outcome.REFUSED: "the sender is no admin client there",
+    Outcome.NOT_STORED: "it cannot be stored there; see the log",
+}
+_UNKNOWN_SENDER: Final = "another cluster.toml"
+_MAY_NEED_PREVIOUS: Final = ("wrong certificate", OTHER_RELEASE)
+"""The causes of failed connections to a replica that has yet to accept its new keys, or a new protocol."""
+
+
+@dataclass
+class Delivery:
+    """Where a proposed cluster.toml has got to, according to each replica."""
+
+    in_use: set[int] = field(default_factory=set)
+    waiting: dict[int, int] = field(default_factory=dict)
+    """Map from each replica at which the file waits for review to the version that it uses."""
+    missing: dict[int, str] = field(default_factory=dict)
+    """Map from each replica that lacks the file to the reason."""
+    senders: set[str] = field(default_factory=set)
+
+
+def propose(cluster: Cluster, servers: Collection[int], client: str | None = None) -> Delivery:
+    """Send cluster.toml to ``servers``, as ``client`` or the first admin here that they know.  No failure is raised."""
+    delivery = Delivery(missing=dict.fromkeys(servers, "this machine has no admin client's keys"))
+    if len(cluster.content) > CONTENT_BYTES_MAX:
+        return Delivery(missing=dict.fromkeys(servers, "the file is too large to be sent"))
+    for admin in cluster.clients:
+        if delivery.missing and is_upkeep_client(admin) and client in (None, admin.name):
+            with suppress(LocalError):  # Its keys are not here, or the previous file is gone.
+                keys = cluster.client_tls(admin.name)
+                _send(cluster, cluster, keys, admin.name, set(delivery.missing), delivery)
+                if behind := {server for server, why in delivery.missing.items() if why in _MAY_NEED_PREVIOUS}:
+                    path = cluster.directory / f"{FILE_NAME}.old"
+                    previous = parse(path, read(path))
+                    if (previous.identity, previous.server_set) == (cluster.identity, cluster.server_set):
+                        behind = {server for server in behind if _needs_only_file(cluster, previous, server)}
+                        _send(cluster, previous, keys, admin.name, behind, delivery)
+                # The file itself may be what introduces this admin's keys or rights.
+                if {_UNKNOWN_SENDER, _FAILURES[Outcome.REFUSED]}.isdisjoint(delivery.missing.values()):
+                    break
+    return delivery
+
+
+def _needs_only_file(cluster: Cluster, previous: Cluster, server: int) -> bool:
+    """Return whether a server that runs with the ``previous`` file needs nothing but the new one, such as a bundle."""
+    old, new = previous.servers[server], cluster.servers[server]
+    return old.replacement == new.replacement and (new.has_card or old.certificate_der == new.certificate_der)
+
+
+def _send(new: Cluster, known: Cluster, keys: TlsIdentity, name: str, servers: set[int], delivery: Delivery) -> None:
+    """Propose ``new`` to ``servers``, as the file ``known`` describes them, and note the results in ``delivery``."""
+    status = status_as(known, keys, range(known.n))  # A program that asked only some would look cut off from the rest.
+    outcomes = {}
+    receivers = []
+    for server in servers:
+        replica = status.replicas.get(server)
+        if replica is None:
+            delivery.missing[server] = status.cause(server) or ""
+        elif replica.file_sha256 is None:
+            delivery.missing[server] = "an earlier release runs there"
+        elif replica.file_sha256 == file_hash(new.content):
+            outcomes[server] = Outcome.IN_USE
+        elif (replica.file_version or 0) >= new.version:
+            delivery.missing[server] = f"another file with version {new.version} or later is in use there"
+        else:
+            delivery.missing[server] = "no reply"
+            receivers.append(server)
+    calls = RequestBatch([bytes([PROPOSE]) + new.content], lambda _, reply: _OUTCOMES.get(reply), _OUTCOME_SECONDS)
+    calls.run(known, keys, receivers, to_blocks=False)
+    outcomes |= {server: replies[0] for server, replies in calls.replies.items() if replies}
+    for server, outcome in outcomes.items():
+        del delivery.missing[server]
+        if outcome is Outcome.IN_USE:
+            delivery.in_use.add(server)
+        elif outcome is Outcome.WAITS:
+            delivery.waiting[server] = status.replicas[server].file_version or 0
+            delivery.senders.add(name)
+        else:
+            delivery.missing[server] = _FAILURES[outcome]
+
+
+def newer_in_use(cluster: Cluster) -> Iterator[tuple[bytes, list[int]]]:
+    """Yield each newer cluster.toml that at least one correct replica uses, and the replicas that say they do."""
+    keys = keys_here(cluster, None)
+    for sha256, servers in _vouched(status_as(cluster, keys, range(cluster.n))).items():
+        if (content := fetch(cluster, keys, servers, sha256)) is not None:
+            yield content, servers
+
+
+def _vouched(status: ClusterStatus) -> dict[str, list[int]]:
+    users = defaultdict(list)
+    for server, replica in status.replicas.items():
+        if replica.file_sha256 and (replica.file_version or 0) > status.cluster.version:
+            users[replica.file_sha256].append(server)
+    return {sha256: servers for sha256, servers in users.items() if status.is_believed(servers)}
 
 
 def fetch(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], sha256: str) -> bytes | None:

@@ -14,7 +14,7 @@ from qunfs.admin.health.collect import collect_servers
 from qunfs.admin.health.replicas import ClusterStatus, forked, newest
 from qunfs.admin.health.status_queries import cluster_status
 from qunfs.admin.servers import running_here
-from qunfs.base.formatting import named
+from qunfs.base.formatting import named, quoted
 from qunfs.cluster import Cluster, fork_check, load
 from qunfs.host import mounts, processes, reloading, systemd_units
 from qunfs.host.mounts import MountRecord
@@ -130,14 +130,13 @@ def require_newest_of(status: ClusterStatus) -> None:
     forks = forked(status)
     if latest > cluster.version:
         what = f"is version {cluster.version}, and replicas use version {latest}"
+        remedy = f"get their file with: qunfs accept {quoted(cluster.directory)}; then"
     elif status.is_believed(forks):
         what = f"was not made from the file of {named('replica', forks)}"
+        remedy = "bring their file here, and"
     else:
         return
-    raise LocalError(
-        f"nothing changed: {cluster.directory / 'cluster.toml'} {what}; "
-        "bring their file here, and make the change again"
-    )
+    raise LocalError(f"nothing changed: {cluster.directory / 'cluster.toml'} {what}; {remedy} make the change again")
 
 
 def require_others(cluster: Cluster, server: int, action: stop_safety.Action = stop_safety.Action.ROTATE) -> None:

@@ -53,6 +53,7 @@ class Do(Enum):
     SCHEDULE_SNAPSHOTS = "qunfs snapshot schedule {directory} {argument}"
     SET_QUOTA = "qunfs client quota"
     REMOVE_CLIENT = "qunfs client remove {directory} {argument}"
+    PROPOSE = "qunfs propose {directory}"
     RELOAD = "qunfs reload {directory}"
     RESIZE = "qunfs resize {directory}"
     UPGRADE = "qunfs upgrade {directory}"

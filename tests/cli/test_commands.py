@@ -25,6 +25,7 @@ COMMANDS = [
         "up",
         "down",
         "reload",
+        "propose",
         "serve",
         "mount",
         "umount",

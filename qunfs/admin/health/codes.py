@@ -100,11 +100,7 @@ class Code(Enum):
         Step(Do.FSCK, "confirm it with", after=", then rebuild or replace the server"),
         note("remove that", "the client lies"),
     )
-    CONFIG_OUTDATED = (
-        WARNING,
-        CONFIG,
-        Step(Do.ACCEPT, "bring it the newest cluster.toml, and run there:", argument="FILE"),
-    )
+    CONFIG_OUTDATED = WARNING, CONFIG, Step(Do.ACCEPT, "to review the newest file, run there:")
     CONFIG_FORKED = WARNING, CONFIG, note("compare the files, and bring one of them to all machines")
     BLOCK_SERVER_DOWN = WARNING, VOTES | BLOCKS, note("check the network, and the log of its replica")
     BLOCK_SERVER_FAILING = WARNING, VOTES | BLOCKS, note("check its disk, and the log of its replica")

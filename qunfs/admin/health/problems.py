@@ -53,6 +53,7 @@ from qunfs.admin.health.silent_servers import problem_of_silence
 from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
 from qunfs.base.formatting import counted, named
 from qunfs.base.steps import Do, Step, Steps, note
+from qunfs.cluster.file import file_hash
 from qunfs.host.mounts import EXPIRED, FOLDER_FULL, REFUSED
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.model.quorum import mask_of, servers_of
@@ -222,7 +223,7 @@ def _replica_problems(view: ClusterView) -> Iterator[Problem]:
             yield _about_replica(Code.CLOCK_WRONG, server, "clock", clocks.get(server, ""))
         yield from _readiness_problems(view, server, replica, stuck)
         yield from _disk_problems(server, replica)
-        yield from _config_problems(server, replica, latest, forks)
+        yield from _config_problems(status, server, latest, forks)
 
     for server_or_none, text in clocks.items():
         if server_or_none not in status.wrong_clocks:
@@ -292,12 +293,21 @@ def _disk_problems(server: int, replica: ReplicaStatus) -> Iterator[Problem]:
         yield _about_replica(Code.DATA_REPAIRED, server, "has repaired damaged data")
 
 
-def _config_problems(server: int, replica: ReplicaStatus, latest: int, forks: Collection[int]) -> Iterator[Problem]:
+def _config_problems(status: ClusterStatus, server: int, latest: int, forks: Collection[int]) -> Iterator[Problem]:
     """Yield a problem if a replica's cluster.toml is older than version ``latest``, or is a fork."""
+    replica = status.replicas[server]
     version = replica.file_version or latest
     if version < latest:
         detail = f"replica {server} uses version {version}, not {latest}"
-        yield _about_replica(Code.CONFIG_OUTDATED, server, "goes by an older cluster.toml", detail)
+        users = status.those(lambda one: one.file_sha256 and one.file_version == latest)
+        steps = Code.CONFIG_OUTDATED.steps
+        if replica.file_sha256 is None:
+            steps = (Step(Do.ACCEPT, "bring it the newest cluster.toml, and run there:", argument="FILE"),)
+        elif latest == status.cluster.version and file_hash(status.cluster.content) in replica.proposals:
+            detail += ", which its operator has yet to accept"
+        elif not status.is_believed(users):  # Otherwise accept fetches the file from those.
+            steps = (Step(Do.PROPOSE, "send it the newest file:"), Step(Do.ACCEPT, "then run there:"))
+        yield _about_replica(Code.CONFIG_OUTDATED, server, "goes by an older cluster.toml", detail, steps)
     if server in forks:
         yield _about_replica(Code.CONFIG_FORKED, server, "goes by a fork of this machine's cluster.toml")
 

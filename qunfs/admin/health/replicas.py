@@ -91,7 +91,7 @@ STEPS: Final[dict[str, Steps]] = {
         note("fetch the newest cluster.toml", "it has new keys"),
         note("else check what listens on its port"),
     ),
-    "another cluster.toml": (note("bring it the newest file and run qunfs accept, unless this client was removed"),),
+    "another cluster.toml": (note("run qunfs accept there, unless this client was removed"),),
     OTHER_RELEASE: (note("it, or this program, is too old for the cluster's protocol"), Step(Do.UPGRADE, "see:")),
     NO_NAME_SERVICE: (note("check this machine's name servers"),),
     "unknown host": (note("check the name in cluster.toml, and the name service"),),

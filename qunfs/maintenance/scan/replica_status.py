@@ -81,6 +81,8 @@ class ReplicaStatus:
         sha256 = self.values.get("file_sha256")
         self.file_sha256 = sha256 if isinstance(sha256, str) else None
         """SHA-256 of that file, or None for a release that neither serves it nor takes proposals."""
+        self.proposals = valid_items(str, report.get("proposals"))
+        """SHA-256 of the files that the replica keeps for its operator's review."""
         self.release = str(self.values.get("release", "unknown"))[:_RELEASE_MAX]
         self.protocol = int(self.count("protocol"))
         """The protocol number in the replica's cluster.toml."""

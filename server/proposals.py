@@ -1,0 +1,100 @@
+"""Take the versions of cluster.toml that admin clients propose, and keep them for the operator's review.
+
+TLS shows who proposes, so nothing is signed.  Each admin's certificate has one file, its *slot*, which only that admin
+can overwrite.  So nobody displaces another's proposal, and the number of admins bounds the space.  The bytes are stored
+unparsed, and have no effect until ``qunfs accept`` installs them, unless the operator trusts their sender for that kind
+of change (:mod:`qunfs.cluster.unreviewed`).
+"""
+
+import hashlib
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import read_small, sync_directory
+from qunfs.cluster import Cluster, keys, unreviewed
+from qunfs.cluster.file import file_hash
+from qunfs.cluster.model import Client, is_upkeep_client
+from qunfs.host import directory_tracking
+from qunfs.net.config_messages import CONTENT_BYTES_MAX, Outcome
+from qunfs.net.tls import Peer
+from qunfs.server.reloading import ReplicaConfig
+
+log = logging.getLogger("qunfs.server")
+
+_HASHES_REPORTED: Final = 256
+
+
+def slots(cluster: Cluster, server: int) -> dict[Client, Path]:
+    """Return the path of each admin client's slot at a server, whether or not it exists."""
+    folder = cluster.server_directory(server) / "proposals"
+    admins = filter(is_upkeep_client, cluster.clients)
+    return {admin: folder / hashlib.sha256(admin.certificate_der).hexdigest() for admin in admins}
+
+
+def stored(cluster: Cluster, server: int) -> dict[Client, bytes]:
+    """Return the latest proposal to a server by each client that is still an admin.  It may be old, or nonsense."""
+    found = {}
+    for admin, slot in slots(cluster, server).items():
+        with suppress(OSError):
+            found[admin] = read_small(slot, CONTENT_BYTES_MAX)
+    return found
+
+
+class Proposals:
+    """One replica's slots.  ``reload`` makes it use the cluster.toml on disk."""
+
+    def __init__(self, config: ReplicaConfig, server: int, reload: Callable[[], None]) -> None:
+        self._config = config
+        self._server = server
+        self._reload = reload
+        self._hashes = {admin.index: file_hash(content) for admin, content in stored(config.cluster, server).items()}
+
+    def hashes(self) -> list[str]:
+        """Return the hashes of the stored proposals, for the replica's status."""
+        return sorted(set(self._hashes.values()))[:_HASHES_REPORTED]
+
+    def take(self, sender: Peer, content: bytes) -> Outcome:
+        """Install, store or refuse a proposal.  This may reload cluster.toml, so call it only between batches."""
+        cluster = self._config.cluster
+        admin = _admin(cluster, sender)
+        if admin is None or len(content) > CONTENT_BYTES_MAX:
+            return Outcome.REFUSED
+        # After a move, the path may lead into a mount that waits for this replica.
+        if not directory_tracking.is_in_place(cluster.run_directory):
+            return Outcome.NOT_STORED
+        sha256 = file_hash(content)
+        is_new = sha256 != self._config.file_sha256
+        if is_new and unreviewed.install_if_trusted(cluster, admin.certificate_der, content):
+            self._reload()
+        if sha256 == self._config.file_sha256:
+            return Outcome.IN_USE
+        try:
+            self._store(admin, content)
+        except OSError as error:
+            log.warning("the cluster.toml that %s proposes cannot be stored: %s", admin.name, error)
+            return Outcome.NOT_STORED
+        self._hashes[admin.index] = sha256
+        return Outcome.WAITS
+
+    def _store(self, admin: Client, content: bytes) -> None:
+        """Fill an admin's slot, and delete the slots of certificates that are no admin's any more."""
+        allowed = slots(self._config.cluster, self._server)
+        slot = allowed[admin]
+        with suppress(OSError):
+            if read_small(slot, CONTENT_BYTES_MAX) == content:
+                return
+        keys.ensure_directory(slot.parent)
+        for stale in set(slot.parent.iterdir()).difference(allowed.values()):
+            stale.unlink()
+        keys.replace(slot, content)
+        sync_directory(slot.parent)
+        log.info("%s proposes another cluster.toml; review it with: qunfs accept", admin.name)
+
+
+def _admin(cluster: Cluster, sender: Peer) -> Client | None:
+    """Return the sender's entry in cluster.toml if it is an admin client."""
+    admins = filter(is_upkeep_client, cluster.clients)
+    return next((admin for admin in admins if sender == Peer("client", admin.index)), None)
