@@ -26,7 +26,7 @@ from qunfs.cluster.history import next_version
 from qunfs.cluster.key_files import FRESH, fingerprint_of, keys_directory, read_key
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
 from qunfs.cluster.lenient_toml import decoded
-from qunfs.cluster.model import CLIENTS_MAX, CONTENTS_KEY, FILE_NAME, Client, Cluster, Server
+from qunfs.cluster.model import CLIENTS_MAX, CONTENTS_KEY, FILE_NAME, Client, Cluster, Server, is_upkeep_client
 from qunfs.cluster.reload_check import require_same_key
 from qunfs.cluster.replication_setup import any_key, give_key, require_no_groups, with_block_ports, with_contents
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule
@@ -63,24 +63,31 @@ def raise_protocol(directory: Path | str) -> Cluster:
         return commit(cluster, protocol=PROTOCOL)
 
 
+def set_client(directory: Path | str, name: str, **changes: Any) -> Cluster:
+    """Change fields of a client, which keeps its index and keys, and return the changed cluster."""
+    with _changing(directory) as cluster:
+        new = changed_client(cluster, name, **changes)
+        return commit(cluster, clients=tuple(new if one.index == new.index else one for one in cluster.clients))
+
+
+def changed_client(cluster: Cluster, name: str, **changes: Any) -> Client:
+    """Return a client with these fields changed, or raise LocalError if :func:`set_client` would refuse that."""
+    old = cluster.client(name)
+    new = replace(old, **changes)
+    if "quota_bytes" in changes and not cluster.replicates_contents and not old.volume:
+        raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
+    if "volume" in changes and old.volume in (0, new.volume):
+        raise LocalError(f"client {name} already exists, and {'has this' if old.volume else 'has no'} volume")
+    if not all(new.allowed_ids):
+        raise LocalError(f"client {name} could act for nobody: allow other --uids and --gids than 0, or --squash none")
+    if list(filter(is_upkeep_client, cluster.clients)) == [old] and not is_upkeep_client(new):
+        raise LocalError(f"{name} is the only admin client: add another one first, with: qunfs client add")
+    return new
+
+
 def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
     """Set a client's storage quota (None for unlimited), and return the changed cluster."""
-    with _changing(directory) as cluster:
-        if not cluster.replicates_contents and not cluster.client(name).volume:
-            raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
-        old = cluster.client(name)
-        new = replace(old, quota_bytes=quota_bytes)
-        return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
-
-
-def set_volume(directory: Path | str, name: str, volume: int) -> Cluster:
-    """Confine an already confined client to another volume, and return the changed cluster."""
-    with _changing(directory) as cluster:
-        old = cluster.client(name)
-        if old.volume in (0, volume):
-            raise LocalError(f"client {name} already exists, and {'has this' if old.volume else 'has no'} volume")
-        new = replace(old, volume=volume)
-        return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+    return set_client(directory, name, quota_bytes=quota_bytes)
 
 
 def set_schedule(

@@ -3,6 +3,7 @@
 import os
 
 from qunfs.cluster.model import Client, Cluster
+from qunfs.nfs.id_mapping import first_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
@@ -35,10 +36,5 @@ def missing_volume(name: str) -> LocalError:
 
 def credentials_of(client: Client, uid: int = 0, gid: int = 0) -> Credentials:
     """Return a uid and gid that a client may act as: these if allowed, else the current user's, else the lowest."""
-
-    def allowed(wanted: int, own: int, lowest: int, highest: int) -> int:
-        # Squashing rules out root, so the lowest usable id is then at least 1.
-        lowest = max(lowest, int(client.squash != "none"))
-        return next((number for number in (wanted, own) if lowest <= number <= highest), lowest)
-
-    return Credentials(allowed(uid, os.getuid(), *client.uids), allowed(gid, os.getgid(), *client.gids))
+    uids, gids = client.allowed_ids
+    return Credentials(first_of(uids, uid, os.getuid()), first_of(gids, gid, os.getgid()))

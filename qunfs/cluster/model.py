@@ -152,6 +152,12 @@ class Client:
         return admission.Rights(writes, squash, self.uids, self.gids, self.moves, self.volume, self.quota_bytes)
 
     @property
+    def allowed_ids(self) -> tuple[range, range]:
+        """The uids and the gids that the client may act for."""
+        lowest = int(self.squash != "none")
+        return range(self.uids[0] or lowest, self.uids[1] + 1), range(self.gids[0] or lowest, self.gids[1] + 1)
+
+    @property
     def may_act_for_root(self) -> bool:
         """True if the client may act as root outside any volume, and so can read every file."""
         return admission.may_act_for_root(self.granted)

@@ -33,7 +33,6 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.evidence import Finding, SuspicionReason
-from qunfs.protocol.model.operation import Credentials
 
 if TYPE_CHECKING:
     from qunfs.client.blocks.client import BlockClient
@@ -257,14 +256,13 @@ async def await_quorum(
     """Read the root directory before serving, so that a mount without a quorum fails instead of hanging."""
     fork_check.take(core.cluster)
     core.follow_clocks()  # Otherwise only close(2) would fail for a wrong clock, which many programs ignore.
-    uid = os.getuid()
-    gid = os.getgid()
+    own = service.ids.own()
     try:
-        status = await read_root(core, service, Credentials(uid, gid), seconds, partial(announce, WAITING))
+        status = await read_root(core, service, own, seconds, partial(announce, WAITING))
     except* OperationRefused as error:
         raise LocalError(
-            f"client {client} may not act for user {uid} and group {gid} "
-            f"(squash, uids and gids in {FILE_NAME}): mount as a user for whom it may, or choose another --client"
+            f"the replicas do not let client {client} act for user {own.uid} and group {own.gid}: compare its rights "
+            f'in their {FILE_NAME} and in this one, with "qunfs status" and "qunfs client list"'
         ) from error
     if status == nfsstat3.NFS3ERR_STALE and core.volume:
         raise missing_volume(client)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from qunfs.base.text_files import decode
 from qunfs.net.host_port import AddressError, is_host_name, parse_host
+from qunfs.nfs.id_mapping import NOBODY
 from qunfs.nfsd.rpc import Address
 from qunfs.objects.attributes import ID_MAX
 from qunfs.protocol.model.errors import LocalError
@@ -24,7 +25,6 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 DEFAULT: Final = "/ localhost(rw,no_root_squash)"
 """The closest equivalent of :func:`default_exports` in exports(5) syntax."""
-NOBODY: Final = 65534
 PATH_BYTES_MAX: Final = 1024
 """MNTPATHLEN of RFC 1813."""
 FILE_BYTES_MAX: Final = 256 * 1024

@@ -47,7 +47,16 @@ COMMANDS = [
         "demo",
         "bench",
     ),
-    *("client", "client add", "client remove", "client rotate", "server", "server rotate", "server replace"),
+    *(
+        "client",
+        "client add",
+        "client set",
+        "client remove",
+        "client rotate",
+        "server",
+        "server rotate",
+        "server replace",
+    ),
     *(f"bench {name}" for name in BENCHMARKS),
 ]
 

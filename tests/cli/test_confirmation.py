@@ -48,7 +48,17 @@ def test_only_the_option_agrees_where_nobody_can_see_and_answer_the_question(mon
         confirm("LOSS", "SAFE", yes=True)
 
 
-@pytest.mark.parametrize("line", ["client remove {} client-2", "locks {} /db --break", "resize {} -t 1 --skip-check"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "client remove {} client-2",
+        "client set {} client-2 --squash root",
+        "client set {} client-2 --rights ro",
+        "client set {} client-2 --gids 0-9",
+        "locks {} /db --break",
+        "resize {} -t 1 --skip-check",
+    ],
+)
 def test_a_command_asks_before_it_changes_anything(tmp_path, line):
     made = create(tmp_path / "c", b=0, clients=2)
     with pytest.raises(NotConfirmed):

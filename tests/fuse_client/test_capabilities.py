@@ -224,7 +224,7 @@ async def test_a_client_that_may_not_act_for_user_0_does_not(monkeypatch, needs,
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
     monkeypatch.setattr(service, "lookup", lambda who, *name: squash(who.uid) or lookup(who, *name))
-    credentials = SimpleNamespace(shown=lambda *_: Credentials(5, 5), renew=lambda _: False)
+    credentials = SimpleNamespace(shown=lambda *_: Credentials(5, 5), renew=lambda _: False, ids=service.ids)
     runner = NonRootRequestRunner(service, SimpleNamespace(inodes=Inodes(1.0)), credentials)
     context = SimpleNamespace(pid=os.getpid(), uid=5, gid=5, umask=0)
     with pytest.raises(StatusError) as raised:

@@ -9,7 +9,6 @@ synced, and found none unusable.
 """
 
 import logging
-import os
 from contextlib import suppress
 from itertools import batched
 from typing import Final
@@ -24,7 +23,6 @@ from qunfs.client.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
-from qunfs.protocol.model.operation import Credentials
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +44,6 @@ class Recovery:
         self.store: Final = store
         self._files = files
         self._backend = backend
-        self._who = Credentials(os.getuid(), os.getgid())
 
     async def run_regularly(self) -> None:
         """Call :meth:`run` whenever the folder is in doubt, until cancelled."""
@@ -65,7 +62,7 @@ class Recovery:
         while objects := await trio.to_thread.run_sync(next, listing, None):
             for batch in self._service.batches(objects):
                 began = trio.current_time()
-                found = await self._service.attributes_of(self._who, batch)
+                found = await self._service.attributes_of(self._service.ids.own(), batch)
                 files = list(filter(self.store.holds, filter(None, found.values())))
                 for attributes in files:  # The next mark must cover the last versions of a killed run.
                     self.store.cuts.run.pass_number(number_of(attributes.generation))
@@ -95,7 +92,7 @@ class Recovery:
         with self._files.using(obj) as file:
             try:
                 if not file.local.loaded:
-                    await self._backend.fetch(file, self._who)
+                    await self._backend.fetch(file, self._service.ids.own())
                     await self._backend.load(file)
                 if self._lacks_flag(file.known):  # Record that it has survived.
                     await self._backend.commit(file, durable=True)
@@ -113,7 +110,7 @@ class Recovery:
         A program may take the file back during the query.  The pin makes ``file.known`` show that.
         """
         with self._files.using(obj) as file, suppress(StatusError):
-            await self._backend.fetch(file, self._who)
+            await self._backend.fetch(file, self._service.ids.own())
             is_in_use = file.users > 1 or self._files.write_back.is_unsent(obj)
             with self.store.opened(obj) as contents:
                 version = contents.header.version if contents and contents.header else 0

@@ -383,7 +383,7 @@ class LossNotes:
                 status, attributes = await self._service.note(who, obj, loss=loss, author=author)
                 # Retry as the owner, because an open descriptor stays valid after a chmod.
                 if status is nfsstat3.NFS3ERR_ACCES and attributes is not None:
-                    who = Credentials(attributes.uid, attributes.gid)
+                    who = self._service.ids.owner(attributes.uid, attributes.gid)
                     status, attributes = await self._service.note(who, obj, loss=loss, author=author)
         except (OperationRefused, LockLost) as error:
             log.warning("object %x: cannot record on the replicas whether it has lost bytes: %s", obj, error)

@@ -184,22 +184,16 @@ def test_without_replicas_mount_says_what_it_waits_for(tmp_path: Path) -> None:
 
 
 def test_a_client_acts_only_for_whom_cluster_toml_lets_it(tmp_path: Path) -> None:
-    """Replicas refuse the others' operations; the mount maps nobody to anybody else."""
+    """Replicas refuse the others' operations, and the mount maps only root."""
     directory = tmp_path / "c"
     mountpoint = tmp_path / "m"
     mountpoint.mkdir()
-    done("init", directory, "-b", "0", "--clients", "squashed,ranged")
+    done("init", directory, "-b", "0", "--clients", "ranged")
     toml = directory / "cluster.toml"
-    text = toml.read_text().replace('squash = "none"', 'squash = "root"', 1)
-    head, name, rest = text.partition('name = "ranged"')
+    head, name, rest = toml.read_text().partition('name = "ranged"')
     toml.write_text(head + name + rest.replace(f"uids = [0, {ID_MAX}]", "uids = [0, 999]", 1))
     done("up", directory, "--durability", "async")
     try:
-        refused = qunfs("mount", directory, mountpoint, "--client", "squashed")
-        assert refused.returncode == 1
-        (line,) = refused.stderr.splitlines()
-        assert "not mounted: client squashed may not act for user 0 and group 0 (squash, uids and gids in" in line
-        assert mounts.filesystem_at(mountpoint) is None
         done("mount", directory, mountpoint, "--client", "ranged")
         mountpoint.chmod(0o777)
         for user, allowed in ((999, True), (1000, False)):
