@@ -233,7 +233,7 @@ def test_up_starts_those_replicas_whose_keys_are_here(tmp_path: Path) -> None:
             assert ended.returncode == 0, ended.stderr
             told = ended.stderr.splitlines()[-2:]
             assert told[0] == answer
-            assert told[1].startswith(f"not started: replicas 2, 3, 4, 5, whose keys are not in {directory}/servers; ")
+            assert told[1].startswith("other machines run replicas 2, 3, 4, 5; ")
         rows = status(cluster.load(directory))["replicas"]
         assert [row["state"] for row in rows] == ["running"] * 2 + ["silent"] * 4
         done("down", directory)
