@@ -101,7 +101,7 @@ def set_trust(directory: Path, client: Client | None, kinds: Collection[str] = (
 def install_if_trusted(in_use: Cluster, certificate_der: bytes, content: bytes) -> bool:
     """Make ``content`` the directory's cluster.toml, if its sender is trusted with all that it changes.
 
-    Return False if it has to wait for review.  This may block for two seconds, so call it in a thread.
+    Return False if it has to wait for review.  This waits at most two seconds for the directory's lock.
     """
     directory = in_use.directory
     path = directory / FILE_NAME
