@@ -46,11 +46,11 @@ def print_trust(directory: Path) -> None:
     """Say which changes this machine installs without review."""
     trust = unreviewed.trust_in(directory)
     if trust is None:
-        print_message("every change waits here for review")
+        print_message("no key is trusted in advance here")
     elif holder := trust.holder(load(directory)):
         print_message(
             f"{holder.name} may change {', '.join(sorted(trust.kinds))} without review; "
             f"to end that: qunfs accept {quoted(directory)} --always none"
         )
     else:
-        print_message("every change waits here for review, since the trusted key is no longer an admin client's")
+        print_message("the key that was trusted in advance has no effect, since it is no longer an admin client's")

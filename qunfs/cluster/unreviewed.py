@@ -107,7 +107,7 @@ def install_if_trusted(in_use: Cluster, certificate_der: bytes, content: bytes) 
     path = directory / FILE_NAME
     try:
         trust = trust_in(directory)
-        holder = trust and trust.holder(in_use)
+        holder = trust.holder(in_use) if trust else None
         if trust is None or holder is None or holder.certificate_der != certificate_der:
             return False
         if not kinds_of(in_use, parse(path, content)) <= trust.kinds:

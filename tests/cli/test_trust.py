@@ -11,7 +11,8 @@ from qunfs.cluster.cluster_creation import free_addresses
 from qunfs.cluster.file import file_hash
 from qunfs.cluster.unreviewed import trust_in
 from tests.cli.test_card import FILE, await_health, card, distribute, in_own_directory
-from tests.support.commands import here, run_here
+from tests.support.commands import run_here
+from tests.support.programs import qunfs
 from tests.support.upkeep_cluster import said_here
 
 pytestmark = pytest.mark.full
@@ -30,10 +31,10 @@ def test_trust_is_given_shown_and_withdrawn() -> None:
         (1, "--always", "quota", "--from", "nobody", "--yes"),
         (1, "--always", "quota", "--from", "ann"),
     ):
-        assert (here("accept", "c", *options)[0], trust_in(Path("c"))) == (code, None), options
+        assert (qunfs("accept", "c", *options).returncode, trust_in(Path("c"))) == (code, None), options
     run_here("accept", "c", "--always", "revoke, quota", "--from", "ann", "--yes")
     assert trust_in(Path("c")).kinds == {"quota", "revoke"}
-    assert "ann may change quota, revoke" in here("accept", "c")[2]
+    assert "ann may change quota, revoke" in qunfs("accept", "c").stderr
     run_here("accept", "c", "--always", "none")
     assert trust_in(Path("c")) is None
 
@@ -49,7 +50,7 @@ def test_trusted_changes_apply_at_once_and_others_wait() -> None:
     run_here("client", "add", "admin", "guest", "--squash", "root")
     told = said_here("bundle", "admin", "--client", "guest", "-o", "guest.tar")
     assert file_hash(FILE.read_bytes()) in told
-    assert here("accept", "laptop", "guest.tar")[0] == 1
+    assert qunfs("accept", "laptop", "guest.tar").returncode == 1
     assert not Path("laptop").exists()
     run_here("accept", "laptop", "guest.tar", "--hash", file_hash(FILE.read_bytes()), "--yes")
     run_here("status", "laptop")
