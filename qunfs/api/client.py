@@ -5,11 +5,14 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import trio
 
+from qunfs.admin.config_following import follow_file
+from qunfs.admin.health.status_queries import status_through
 from qunfs.api.clusters import as_cluster
 from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
 from qunfs.api.own_types.object_type import MethodError, UserDefinedMethod
@@ -242,6 +245,7 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
     async with open_client(fork_check.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
         connected = Client(core, client, registry)
         nursery.start_soon(connected.watch)
+        nursery.start_soon(partial(follow_file, core, poll=partial(status_through, core)))
         try:
             yield connected
         except BaseException as error:  # Re-raised below, so that the nurseries do not wrap it in a group.

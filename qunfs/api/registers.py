@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from qunfs.admin.config_following import follow_file
 from qunfs.api.clusters import as_cluster
 from qunfs.client.driver import registers
 from qunfs.cluster import Cluster
@@ -23,4 +24,5 @@ async def open_registers(
     """
     as_cluster(cluster).require_original()
     async with registers.open_registers(cluster, variant, client, buffers) as opened:
+        opened.start_task(follow_file, opened)
         yield opened

@@ -1,18 +1,32 @@
 """Check whether a running process may switch to a changed cluster.toml."""
 
+from dataclasses import replace
+
 from qunfs.cluster import fork_check
 from qunfs.cluster.file import load
+from qunfs.cluster.history import follows
 from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.protocol.model.errors import LocalError
 
 
-def successor(cluster: Cluster) -> Cluster:
+def successor(cluster: Cluster, may_be_ahead: bool = False) -> Cluster:
     """Reload cluster.toml, check that it may succeed ``cluster``, record it as accepted, and return it.
 
     Raises LocalError if the file is older or a fork, or changes a setting on which all running processes must agree.
     The result describes the same set of servers as ``cluster``, unless a resize has retired those.
+
+    A client ``may_be_ahead`` of the file, if it has adopted a version that it could not install.  It then keeps that.
     """
     new = fork_check.checked(load(cluster.directory)).with_set(cluster.server_set)
+    if may_be_ahead and new.identity == cluster.identity and new.version < cluster.version and follows(cluster, new):
+        return replace(cluster, stamp=new.stamp)
+    require_successor(new, cluster)
+    fork_check.remember(new)
+    return new
+
+
+def require_successor(new: Cluster, cluster: Cluster) -> None:
+    """Raise LocalError unless a process that runs with ``cluster`` may switch to ``new``."""
     path = new.directory / FILE_NAME
     if new.identity != cluster.identity:
         raise LocalError(f"{path}: belongs to another cluster; restore the file")
@@ -23,8 +37,6 @@ def successor(cluster: Cluster) -> Cluster:
         )
     require_same_key(new, cluster)
     fork_check.require_follows(new, cluster)
-    fork_check.remember(new)
-    return new
 
 
 def require_same_key(new: Cluster, old: Cluster) -> None:

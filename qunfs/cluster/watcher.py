@@ -17,11 +17,12 @@ LOOK_S: Final = 1.0
 class ConfigWatcher:
     """A reloader of cluster.toml for one process, which logs the outcome of each reload."""
 
-    def __init__(self, who: str, log: Logger, use: Callable[[Cluster], None]) -> None:
+    def __init__(self, who: str, log: Logger, use: Callable[[Cluster], None], *, is_client: bool = False) -> None:
         """Create a watcher.  ``use`` must switch the process to a new version, or raise LocalError without effect."""
         self._who = who
         self._log = log
         self._use = use
+        self._is_client = is_client
         self._retry_at = 0.0
         self._refused = self._logged = ""
         """The reason for the latest refusal of the file, and the latest such reason that was logged."""
@@ -37,7 +38,7 @@ class ConfigWatcher:
         have been half copied.
         """
         try:
-            new = successor(current)
+            new = successor(current, may_be_ahead=self._is_client)
             self._use(new)
         except LocalError as error:
             why = str(error)

@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
+from qunfs.admin.config_following import ConfigFollower, follow_file
 from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import as_suspect, of_blocks
+from qunfs.admin.health.status_queries import status_through
 from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
@@ -121,6 +123,8 @@ async def keep_record(
 
     ``own`` returns the rest of the record.  The client logs stalled operations itself.  With replicated contents, the
     record is also published to other machines.  ``metrics`` is the address at which to serve it to Prometheus.
+
+    The same poll of the replicas lets both clients follow the servers' cluster.toml.
     """
     latest = own()
     exporter = None
@@ -135,13 +139,15 @@ async def keep_record(
         if exporter is not None:
             exporter.note(record)
 
+    versions = ConfigVersionTracker(core)
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(follow_file, core, blocks, poll=versions.poll))
         if blocks is not None:
             from qunfs.maintenance.upkeep.mount_heartbeats import publish
 
             nursery.start_soon(publish, core, lambda: latest)
         try:
-            await _keep_local_record(cluster, core, own, blocks, note)
+            await _keep_local_record(cluster, core, own, blocks, note, versions)
         finally:
             await proofs.keep(core, latest.mountpoint, [*core.findings(), *_against_block_servers(core, blocks)])
 
@@ -159,13 +165,13 @@ async def _keep_local_record(
     own_record: Callable[[], mounts.MountRecord],
     blocks: BlockClient | None,
     on_record: Callable[[mounts.MountRecord], None],
+    versions: ConfigVersionTracker,
 ) -> None:
     """Once a second, bring the record up to date, write it if it has changed, and save and publish any new proofs."""
     last_record = None
     could_write = True
     share_at = 0.0
     volume = core.volume
-    versions = ConfigVersionTracker(core)
     logged = set[tuple[int, SuspicionReason, bool]]()
     while True:
         _follow_move(directory_tracking.now(cluster.run_directory).parent, core, blocks)
@@ -256,14 +262,20 @@ async def await_quorum(
     """Read the root directory before serving, so that a mount without a quorum fails instead of hanging."""
     fork_check.take(core.cluster)
     core.follow_clocks()  # Otherwise only close(2) would fail for a wrong clock, which many programs ignore.
-    own = service.ids.own()
-    try:
-        status = await read_root(core, service, own, seconds, partial(announce, WAITING))
-    except* OperationRefused as error:
-        raise LocalError(
-            f"the replicas do not let client {client} act for user {own.uid} and group {own.gid}: compare its rights "
-            f'in their {FILE_NAME} and in this one, with "qunfs status" and "qunfs client list"'
-        ) from error
+    status = None
+    while status is None:
+        version = core.cluster.version
+        own = service.ids.own()
+        try:
+            status = await read_root(core, service, own, seconds, partial(announce, WAITING))
+        except* OperationRefused as error:
+            # The client's rights may have changed while it was switched off.
+            await ConfigFollower(client).update(core, partial(status_through, core))
+            if core.cluster.version == version:
+                raise LocalError(
+                    f"the replicas do not let client {client} act for user {own.uid} and group {own.gid}: compare its "
+                    f'rights in their {FILE_NAME} and in this one, with "qunfs status" and "qunfs client list"'
+                ) from error
     if status == nfsstat3.NFS3ERR_STALE and core.volume:
         raise missing_volume(client)
     if status == nfsstat3.NFS3ERR_STALE:

@@ -1,17 +1,13 @@
 """Track which version of cluster.toml each replica uses, on behalf of a mount.
 
-The mount warns if its own file is outdated.  It also avoids false accusations: servers with different versions may have
-different keys for each other, and then reject each other's MACs although neither lies.
+That avoids false accusations: servers with different versions may have different keys for each other, and then reject
+each other's MACs although neither lies.
 
 Such a rejection is called a *MAC dispute* here.  A ``Finding`` is a piece of the client's evidence against a server.
 """
 
-import logging
-import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
-
-import trio
 
 from qunfs.admin.health.replicas import ClusterStatus, newest
 from qunfs.admin.health.status_queries import answers_of
@@ -21,12 +17,8 @@ from qunfs.protocol.model.evidence import Finding, SuspicionReason
 if TYPE_CHECKING:
     from qunfs.client.driver.client import QuClient
 
-POLL_EVERY_S: Final = 60.0
-"""Interval between status queries to the replicas, which cost a few hundred bytes each."""
 _REPLY_TIMEOUT_S: Final = 2.0
 _DISAGREEMENTS: Final = (SuspicionReason.BAD_MACS, SuspicionReason.COMPLAINTS)
-
-log = logging.getLogger("qunfs.mount")
 
 
 class ConfigVersionTracker:
@@ -42,19 +34,16 @@ class ConfigVersionTracker:
 
         Each pair counts only once, or a liar could keep erasing the evidence against it.
         """
-        self._warned_version = 0
-        self._next_poll = -math.inf
 
     async def judged(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return the evidence against servers, marking as unproven any that differing keys could explain.
 
-        Call this about once a second.  It queries the replicas when a poll is due, or when a new MAC dispute appears.
+        Call this about once a second.  It queries the replicas when a new MAC dispute appears.
         """
         new = {(f.server, f.reason, f.others) for f in findings if f.reason in _DISAGREEMENTS} - self._judged
-        if new or trio.current_time() >= self._next_poll:
+        if new:
             self._judged |= new
-            self._next_poll = trio.current_time() + POLL_EVERY_S
-            await self._poll()
+            await self.poll()
         return [self._judge(finding) for finding in findings]
 
     def _judge(self, finding: Finding) -> Finding:
@@ -65,8 +54,8 @@ class ConfigVersionTracker:
         why = f"; or they know different keys: not all use the same version of {FILE_NAME}"
         return finding._replace(proof=False, text=finding.text + why)
 
-    async def _poll(self) -> None:
-        """Poll the replicas' cluster.toml versions, forgive MAC disputes of updated ones, and warn if ours is old."""
+    async def poll(self) -> ClusterStatus:
+        """Return the replicas' status, and forgive the MAC disputes of updated ones.  Call this regularly."""
         cluster = self._core.cluster
         reached = set(range(cluster.n)).difference(self._core.unreached())
         status = ClusterStatus(cluster, await answers_of(self._core, reached, _REPLY_TIMEOUT_S))
@@ -77,16 +66,9 @@ class ConfigVersionTracker:
                 continue
             self._versions[server] = version
             reached_version = (server, version)
-            has_caught_up = before is not None and before != version and version == cluster.version
+            # The servers usually get a version before this client does.
+            has_caught_up = before not in (None, version) and version in (cluster.version, newest(status))
             if has_caught_up and reached_version not in self._caught_up:
                 self._caught_up.add(reached_version)
                 self._core.reconciled(server)
-        latest = newest(status)
-        if latest > max(cluster.version, self._warned_version):
-            self._warned_version = latest
-            log.warning(
-                "%s here is version %d, replicas use version %d: bring the newest one here, the mount reloads it",
-                cluster.directory / FILE_NAME,
-                cluster.version,
-                latest,
-            )
+        return status

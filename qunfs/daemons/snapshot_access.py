@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from qunfs.admin.config_following import follow_file
 from qunfs.admin.contents import catalog_of, snapshot_client
 from qunfs.base.exception_groups import main_error
 from qunfs.base.quantities import warn_on_stderr
@@ -60,6 +61,7 @@ class OpenedSnapshot:
         poller.follows = True
         async with poller.running(), trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_record, record)
+            nursery.start_soon(follow_file, poller, self.blocks)
             while True:
                 await trio.sleep(REFRESH_S)
                 try:

@@ -1,7 +1,7 @@
 """The upkeep scheduler, which waits until gc, scrub or a snapshot is due.
 
-It opens no connections to the servers.  To check a job it starts a child process, which also runs the job if it is due.
-So memory is freed after each run, and each run uses the newest cluster.toml.
+It asks the servers only for their cluster.toml.  To check a job it starts a child process, which also runs the job if
+it is due.  So memory is freed after each run, and each run uses the newest cluster.toml.
 """
 
 import logging
@@ -17,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from qunfs.admin.config_following import POLL_EVERY_S, ConfigFollower
 from qunfs.base import lookups, records
 from qunfs.base.formatting import in_words
 from qunfs.base.own_code import python_command
@@ -52,7 +53,9 @@ class _ScheduledJob:
         self._client = client
         self.name = name
         self.every_s = period_of(cluster, name)
-        self._seen = cluster.stamp
+        self.adopted = cluster
+        """The newest version from the servers.  It counts only if it is newer than the directory's file."""
+        self._seen = cluster.stamp, cluster.version
         self.record = JobRecord(int(time.time()))
         self.is_stuck = False
         """True if the last attempt to check whether the job is due failed, which ``record`` cannot show."""
@@ -78,15 +81,20 @@ class _ScheduledJob:
             if self._has_quotas_to_watch() or self._has_new_schedule():
                 return
 
+    def cluster(self) -> Cluster:
+        """Return the newest version of cluster.toml.  Raises LocalError or OSError."""
+        saved = load(directory_tracking.now(self._run_directory).parent)
+        return replace(self.adopted, directory=saved.directory) if self.adopted.version > saved.version else saved
+
     def _has_new_schedule(self) -> bool:
         """Return whether cluster.toml has changed, and has or had a snapshot schedule."""
         if self.name == SNAPSHOT:
             with suppress(LocalError, OSError):
                 directory = directory_tracking.now(self._run_directory).parent
-                if (stamp := stamp_of((directory / FILE_NAME).stat())) != self._seen:
-                    self._seen = stamp
+                if (seen := (stamp_of((directory / FILE_NAME).stat()), self.adopted.version)) != self._seen:
+                    self._seen = seen
                     before_s = self.every_s
-                    self.every_s = period_of(load(directory), SNAPSHOT)
+                    self.every_s = period_of(self.cluster(), SNAPSHOT)
                     if math.isinf(before_s):
                         self.record = JobRecord(int(time.time()))
                     return math.isfinite(min(before_s, self.every_s))
@@ -95,8 +103,7 @@ class _ScheduledJob:
     def _has_quotas_to_watch(self) -> bool:
         if self.name == "gc" and not self.is_stuck and math.isfinite(self.every_s):
             with suppress(LocalError, OSError):
-                cluster = load(directory_tracking.now(self._run_directory).parent)
-                return any(client.quota_bytes is not None for client in cluster.clients)
+                return any(client.quota_bytes is not None for client in self.cluster().clients)
         return False
 
     def _check(self) -> bool:
@@ -142,6 +149,9 @@ def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas
     replicas_seen_at = time.monotonic()
     for job in jobs:
         threading.Thread(target=job.follow, name=job.name, daemon=True).start()
+    # Replicas that were started with this process need time to listen, and have the same file.
+    delay_s = _WITHOUT_REPLICAS_MAX_S if with_replicas else 0.0
+    threading.Thread(target=_follow_file, args=(jobs, client, delay_s), name="config", daemon=True).start()
     while signal.sigtimedwait(ending, _TICK_S) is None:
         cluster = _refreshed(cluster, run_directory)
         has_low_priority = has_low_priority or priority.lower_session()
@@ -152,6 +162,19 @@ def run_upkeep(cluster: Cluster, client: str, metrics: str | None, with_replicas
         ):
             break
     log.info("upkeep stops")
+
+
+def _follow_file(jobs: list[_ScheduledJob], client: str, delay_s: float) -> None:
+    """Give the jobs each version of cluster.toml that the servers elect, for ever."""
+    time.sleep(delay_s)
+    follower = ConfigFollower(client)
+    while True:
+        with suppress(LocalError, OSError):  # The jobs report an unusable file or key.
+            cluster = jobs[0].cluster()
+            if (latest := follower.latest(cluster)) is not cluster:
+                for job in jobs:
+                    job.adopted = latest
+        time.sleep(POLL_EVERY_S)
 
 
 def _refreshed(cluster: Cluster, run_directory: Path) -> Cluster:

@@ -1,6 +1,5 @@
 """Servers that go by different files, and what a mount makes of it."""
 
-import logging
 from dataclasses import replace
 from typing import Any, cast
 
@@ -9,7 +8,6 @@ import pytest
 from qunfs.admin.health.replicas import ClusterStatus, cut_off, newest, older
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
-from qunfs.daemons import config_versions
 from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.protocol.model.evidence import Evidence, Finding, SuspicionReason
 
@@ -59,33 +57,24 @@ async def test_bad_macs_are_no_proof_while_files_differ(made: Cluster) -> None:
     assert core.asked == asked, "it is not due, and there is nothing new"
 
 
-async def test_a_server_that_has_caught_up_is_forgiven_once(made: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config_versions, "POLL_EVERY_S", 0.0)
+async def test_a_server_that_has_caught_up_is_forgiven_once(made: Cluster) -> None:
     core = Core(replace(made, version=2))
     versions = ConfigVersionTracker(cast(QuClient, core))
     for said in (1, 2, 1, 2):
         core.versions[1] = said
-        await versions.judged([])
+        await versions.poll()
     assert core.forgiven == [1]
     (judged,) = await versions.judged(outvoted(made))
     assert judged.proof
 
 
-async def test_an_older_mount_says_so_once_if_more_say_it_than_can_lie(
-    made: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(config_versions, "POLL_EVERY_S", 0.0)
+async def test_servers_are_forgiven_for_a_version_that_the_mount_gets_after_them(made: Cluster) -> None:
     core = Core(made)
     versions = ConfigVersionTracker(cast(QuClient, core))
-    with caplog.at_level(logging.WARNING):
-        core.versions[4] = 10**9
-        await versions.judged([])
-        assert caplog.messages == []
-        core.versions[:2] = [7, 6]
-        await versions.judged([])
-        await versions.judged([])
-    (line,) = caplog.messages
-    assert "cluster.toml here is version 1, replicas use version 7" in line
+    await versions.poll()
+    core.versions[:3] = [2, 2, 10**9]
+    await versions.poll()
+    assert core.forgiven == [0, 1]
 
 
 def test_nonsense_of_replicas_makes_nobody_older(made: Cluster) -> None:

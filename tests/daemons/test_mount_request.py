@@ -98,6 +98,7 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
 
     monkeypatch.setattr(mounts, "write_record", full)
     monkeypatch.setattr(client_process, "RECORD_SECONDS", 0.001)
+    monkeypatch.setattr(client_process, "follow_file", lambda *_, **__: trio.sleep_forever())
     core = SimpleNamespace(
         waiting=lambda: None,
         statistics=lambda: {"operations": len(tried)},

@@ -83,7 +83,7 @@ class Code(Enum):
     CLIENT_CUT_OFF = (
         WARNING,
         VOTES,
-        note("bring it the newest cluster.toml, or check its network"),
+        Step(Do.ACCEPT, "check its network, or if its cluster.toml stays outdated, run there:"),
         Step(Do.REMOVE_CLIENT, condition="that cannot be done", argument="NAME"),
     )
     SERVER_LIES = (
@@ -171,7 +171,7 @@ class Code(Enum):
     SCRUB_UNKNOWN = UNKNOWN, NONE, Step(Do.SCRUB, "when operations work, run:", argument="--quick")
     NO_CONTENTS_KEY = UNKNOWN, NONE, note("copy contents.key from another client's folder, or from your backup")
     NO_CLIENT_KEYS = UNKNOWN, NONE, note("run this command on a client's machine to see those")
-    CLIENT_OUTDATED = NOTICE, CONFIG, note("bring the newest cluster.toml there")
+    CLIENT_OUTDATED = NOTICE, CONFIG, note("the mount's log says why")
     DATA_REPAIRED = NOTICE, NONE, note("check its disk, which may be failing")
     CLOCK_SKEWED = NOTICE, NONE, note("set the clock")
     UPGRADE_UNFINISHED = NOTICE, NONE, Step(Do.UPGRADE, "the next step is shown by:")

@@ -33,7 +33,7 @@ import os
 import select
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Sized
+from collections.abc import AsyncIterator, Awaitable, Callable, Sized
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
@@ -180,6 +180,11 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
                 nursery.cancel_scope.cancel()
         finally:
             self.close()
+
+    def start_task(self, task: Callable[..., Awaitable[object]], *arguments: object) -> None:
+        """Run a task in the background until the block of :meth:`running` ends."""
+        assert self._tasks is not None
+        self._tasks.start_soon(task, *arguments)
 
     def _start_pump(self, client: ClientNetworkDriver[Any], outlasts_cancellation: bool) -> None:
         """Keep this client connected while it runs, or another that belongs to it and is closed afterwards."""
@@ -624,7 +629,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         Reloading is slow, so it runs in a thread.  Raises Moved after a resize if the client does not follow it.
         """
         who = f"client {self._principal.name}"
-        watcher = ConfigWatcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
+        watcher = ConfigWatcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new), is_client=True)
         while not self._is_left_behind:
             await trio.sleep(LOOK_S if self._cluster.resize is None else _RESIZE_POLL_S)
             if watcher.is_due(self._cluster):

@@ -12,12 +12,14 @@ import trio
 
 import qunfs as api
 from qunfs import cluster
+from qunfs.admin import config_following
 from qunfs.admin.health.probe import COUNTER
 from qunfs.admin.servers import running_here
 from qunfs.bench.jobs import tree_dump
 from qunfs.client.driver.client import open_client
 from qunfs.cluster import history, resizing
 from qunfs.cluster.file import parse, text_of
+from qunfs.cluster.keys import lock_directory
 from qunfs.host import processes
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.objects import REGISTRY
@@ -27,6 +29,7 @@ from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.quorum import threshold
 from qunfs.registers.variants import a_masking
 from tests.maintenance.resize.commands import killed_when, running
+from tests.support.client_machines import client_machine
 from tests.support.clusters import ASYNC, mounted
 from tests.support.commands import reported
 from tests.support.disks import disk
@@ -186,14 +189,30 @@ def test_a_mount_without_the_file_is_waited_for_or_says_what_it_lacks(tmp_path):
         shutil.copy(c / "cluster.toml", there)
         with mounted(there, tmp_path / "m", lazily=True) as m:
             (m / "early").mkdir()
-            assert "to the machines of client-2" in said("resize", c, "-t", 1, code=3)
-            done("resize", c, "--force")
-            waiting = pool.submit((m / "late").mkdir)
-            (log,) = (there / "log").iterdir()
-            eventually(lambda: "if the cluster was resized, bring its newest cluster.toml" in log.read_text())
-            shutil.copy(c / "cluster.toml", there)
-            waiting.result()
+            with lock_directory(there):  # The mount cannot install the servers' file meanwhile.
+                assert "for client-2 to follow" in said("resize", c, "-t", 1, code=3)
+                done("resize", c, "--force")
+                waiting = pool.submit((m / "late").mkdir)
+                (log,) = (there / "log").iterdir()
+                eventually(lambda: "if the cluster was resized, bring its newest cluster.toml" in log.read_text())
+                shutil.copy(c / "cluster.toml", there)
+                waiting.result()
             assert sorted(os.listdir(m)) == ["early", "late"]
+
+
+@pytest.mark.full
+def test_a_program_on_another_machine_takes_both_files_from_the_servers(tmp_path, monkeypatch):
+    monkeypatch.setattr(config_following, "POLL_EVERY_S", 0.2)
+    c = tmp_path / "c"
+
+    async def run(there):
+        async with api.connect(there) as client:
+            await trio.to_thread.run_sync(done, "resize", c, "-t", 1)
+            await trio.to_thread.run_sync(eventually, lambda: cluster.load(there.directory).n == 4)
+            assert (await client.nfs.getattr(SUPERUSER, api.ROOT)).status == 0
+
+    with running(c) as before:
+        trio.run(run, client_machine(before, tmp_path / "there"))
 
 
 @pytest.mark.full

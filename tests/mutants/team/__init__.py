@@ -1,0 +1,1 @@
+"""These mutants break the rules by which a team runs a cluster."""

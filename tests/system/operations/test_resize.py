@@ -213,9 +213,6 @@ def resize(operator, users, old, new):
         users.go_on()
     operator.take_steps(operator.run("desk", f"qunfs resize {C} {options}", EXIT_WAITING), old, new)
     operator.corrupt(new)
-    if old is LEVELS[0]:
-        said = operator.run("desk", f"qunfs resize {C}", EXIT_WAITING)
-        assert f"bring {FILE} to the machines of m0, m1, m2, nfs\n" in said
     operator.bring_file("clients")
 
     for step in [step for step in new.kills if step != "first-file"]:
@@ -227,7 +224,7 @@ def resize(operator, users, old, new):
     said = operator.run("desk", f"qunfs resize {C}")
     assert f"has b={new.b}, t={new.b} " in said
     assert f"bring {FILE} to all " in said
-    users.go_on()  # The clients have followed by themselves, since they still have the first file.
+    users.go_on()  # The clients have followed by themselves.
 
     operator.bring_file(*dict.fromkeys(old.hosts + new.hosts))
     operator.wipe(old, old_folders)
