@@ -77,7 +77,7 @@ def _send(new: Cluster, known: Cluster, keys: TlsIdentity, name: str, servers: s
         if replica is None:
             delivery.missing[server] = status.cause(server) or ""
         elif replica.file_sha256 is None:
-            delivery.missing[server] = "an earlier release runs there"
+            delivery.missing[server] = "its program takes no proposals"
         elif replica.file_sha256 == file_hash(new.content):
             outcomes[server] = Outcome.IN_USE
         elif (replica.file_version or 0) >= new.version:

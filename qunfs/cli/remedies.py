@@ -62,9 +62,9 @@ def _shortened(view: ClusterView, problem: Problem) -> Problem:
     server = problem.server or 0
     match problem.code:
         case Code.CONFIG_OUTDATED:
-            short = problem_about(
-                problem.code, "replica", server, f"version {newest(view.status)} of cluster.toml is not loaded"
-            )
+            state = "loaded" if view.cluster.has_keys(server) else "accepted yet"
+            text = f"version {newest(view.status)} of cluster.toml is not {state}"
+            short = problem_about(problem.code, "replica", server, text)
             return replace(problem, detail=short.summary, clause=short.clause)
         case Code.BLOCK_SERVER_DOWN if BlockStatus.DISK_FAILED.name in (view.blocks[server].reason or ""):
             steps = Code.BLOCK_SERVER_FAILING.steps
@@ -116,7 +116,7 @@ def _specific_steps(view: ClusterView, problem: Problem) -> Steps:
             return note("free space on its disk, but keep its files"), usage
         case Code.BLOCKS_LOST if lookups.exists(processes.server_log(cluster, server)):
             return (Step(Do.SCRUB, f"see its log in {processes.log_directory(cluster)}, and run:", argument="--quick"),)
-        case Code.CONFIG_OUTDATED if is_here and cluster.version == newest(view.status):
+        case Code.CONFIG_OUTDATED if is_here and cluster.has_keys(server) and cluster.version == newest(view.status):
             return (Step(Do.RELOAD, "to load this machine's:"),)
         case Code.CONFIG_FORKED if is_here:  # An edit that kept the version number looks like a fork too.
             return note("to load this machine's"), Step(Do.RELOAD, "see what prevents that:", joint=OR)

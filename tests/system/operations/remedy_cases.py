@@ -29,6 +29,7 @@ from qunfs.admin.servers import stop_upkeep
 from qunfs.base.steps import Do
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster.config_updates import add_client
+from qunfs.cluster.file import file_hash
 from qunfs.cluster.model import TCP_ONLY
 from qunfs.host import mounts, processes, thread_status
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -724,6 +725,16 @@ def server_with_an_old_file(site):
     change_unnoticed(site)
     yield
     site.run(Do.RELOAD)
+
+
+@case("CONFIG_OUTDATED", "PROPOSE", ONE)
+def server_that_missed_a_proposal(site):
+    home = site.directory
+    site.directory = other_machine(site, "clients")
+    change_unnoticed(site)
+    yield
+    site.run(Do.PROPOSE)
+    run_here("accept", home, "--hash", file_hash(site.made.content), "--yes")
 
 
 @case("CONFIG_FORKED", "RELOAD", ONE)
