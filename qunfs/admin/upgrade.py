@@ -121,8 +121,7 @@ def next_step(releases: RunningReleases, release: str, directory: str) -> str:
     if status.silent():
         return f"check {named('server', status.silent())}; on its machine: qunfs up {directory}"
     if behind:
-        accept = f"qunfs accept {directory} FILE"
-        return f"bring the newest cluster.toml to {named('server', behind)}, and run there: {accept}"
+        return f"on the machine of {named('server', behind)}, review the newest cluster.toml: qunfs accept {directory}"
     if status.cluster.protocol < releases.protocol:
         return "bring the newest cluster.toml to this machine"
     if ahead := releases.newer_servers():
