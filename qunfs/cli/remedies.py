@@ -121,7 +121,7 @@ def _specific_steps(view: ClusterView, problem: Problem) -> Steps:
         case Code.CONFIG_FORKED if is_here:  # An edit that kept the version number looks like a fork too.
             return note("to load this machine's"), Step(Do.RELOAD, "see what prevents that:", joint=OR)
         case Code.CLIENT_OUTDATED if cluster.version < newest(view.status):
-            return (Step(Do.ACCEPT, "copy a server's cluster.toml to new.toml here, and run:", argument="new.toml"),)
+            return (Step(Do.ACCEPT, "to review the servers' file, run:"),)
         case Code.UPKEEP_LATE | Code.SNAPSHOT_MISSED if Do.UPKEEP in actions and has_upkeep_exited(view):
             return note("upkeep has exited"), Step(Do.UP, "start it:")
         case Code.UPGRADE_UNFINISHED if not view.status.silent():

@@ -30,6 +30,7 @@ from qunfs.base.steps import Do
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster.config_updates import add_client
 from qunfs.cluster.file import file_hash
+from qunfs.cluster.keys import lock_directory
 from qunfs.cluster.model import TCP_ONLY
 from qunfs.host import mounts, processes, thread_status
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -749,10 +750,10 @@ def edited_file(site):
 def machine_with_an_old_file(site):
     there = other_machine(site, "clients")
     run_here("client", "add", site.directory, "carol")
-    shutil.copy(site.directory / "cluster.toml", "new.toml")
+    sha256 = file_hash((site.directory / "cluster.toml").read_bytes())
     site.directory = there
     yield
-    site.run(Do.ACCEPT, "--yes")
+    site.run(Do.ACCEPT, f"--hash {sha256} --yes")
 
 
 @case("CLIENT_CUT_OFF")
@@ -760,9 +761,9 @@ def client_that_missed_a_replacement(site):
     there = other_machine(site, "clients")
     run_here("server", "replace", site.directory, 1, "--yes")
     eventually(site.take_a_step)
-    site.stack.enter_context(mounted(there, Path("m").absolute(), "--client", "client-2"))
-    yield
-    run_here("accept", there, site.directory / "cluster.toml", "--yes")
+    with lock_directory(there):  # Afterwards the mount installs the file by itself.
+        site.stack.enter_context(mounted(there, Path("m").absolute(), "--client", "client-2"))
+        yield
 
 
 @case("CLIENT_CUT_OFF", "REMOVE_CLIENT")
@@ -770,7 +771,7 @@ def client_that_cannot_be_updated(site):
     there = other_machine(site, "clients")
     run_here("server", "replace", site.directory, 1, "--yes")
     eventually(site.take_a_step)
-    with mounted(there, Path("m").absolute(), "--client", "client-2"):
+    with lock_directory(there), mounted(there, Path("m").absolute(), "--client", "client-2"):
         yield
     site.run(Do.REMOVE_CLIENT, "--yes", NAME="client-2")
 
