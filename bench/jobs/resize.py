@@ -3,11 +3,13 @@
 A resize copies the data while mounts work.  Then it *seals* the old servers, which refuse all clients from then on.
 """
 
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+import msgspec
+
+from qunfs.base import records
 from qunfs.bench.cells.target import Target
 from qunfs.bench.jobs.checks import Amount, Count, Natural
 from qunfs.bench.jobs.probed_tree import Span, probed_tree
@@ -18,6 +20,12 @@ from qunfs.bench.rows import Case, Cell, Scalar
 from qunfs.protocol.model.errors import LocalError
 
 _SEALING: Final = "sealing the old servers"
+
+
+class _Resized(msgspec.Struct):
+    """What this job reads from ``qunfs resize --json``."""
+
+    pause_s: float | None
 
 
 @dataclass
@@ -47,9 +55,9 @@ class Resize(WholeClusterJob):
         sealed = next((at for line, at in ran.lines.items() if line.startswith(_SEALING)), None)
         if sealed is None:
             raise LocalError("qunfs resize did not report when it sealed the old servers")
-        (record,) = (json.loads(line) for line in ran.lines if line.startswith("{"))
+        (record,) = (records.load(_Resized, line) for line in ran.lines if line.startswith("{"))
         meter.whole().extra |= effect_on_mount(Span(ran.began, sealed), ran.waits)
-        meter.whole().extra |= {"alone_per_s": alone_per_s, "servers_pause_s": record["pause_s"]}
+        meter.whole().extra |= {"alone_per_s": alone_per_s, "servers_pause_s": record.pause_s}
 
 
 def effect_on_mount(copy: Span, waits: Sequence[Span]) -> dict[str, Scalar]:
