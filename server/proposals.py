@@ -6,7 +6,6 @@ unparsed, and have no effect until ``qunfs accept`` installs them, unless the op
 of change (:mod:`qunfs.cluster.unreviewed`).
 """
 
-import hashlib
 import logging
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,9 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import read_small, sync_directory
-from qunfs.cluster import Cluster, keys, unreviewed
+from qunfs.cluster import Cluster, keys
 from qunfs.cluster.file import file_hash
 from qunfs.cluster.model import Client, is_upkeep_client
+from qunfs.cluster.unreviewed import install_if_trusted
 from qunfs.host import directory_tracking
 from qunfs.net.config_messages import CONTENT_BYTES_MAX, Outcome
 from qunfs.net.tls import Peer
@@ -30,8 +30,7 @@ _HASHES_REPORTED: Final = 256
 def slots(cluster: Cluster, server: int) -> dict[Client, Path]:
     """Return the path of each admin client's slot at a server, whether or not it exists."""
     folder = cluster.server_directory(server) / "proposals"
-    admins = filter(is_upkeep_client, cluster.clients)
-    return {admin: folder / hashlib.sha256(admin.certificate_der).hexdigest() for admin in admins}
+    return {admin: folder / admin.certificate_sha256 for admin in filter(is_upkeep_client, cluster.clients)}
 
 
 def stored(cluster: Cluster, server: int) -> dict[Client, bytes]:
@@ -50,11 +49,12 @@ class Proposals:
         self._config = config
         self._server = server
         self._reload = reload
-        self._hashes = {admin.index: file_hash(content) for admin, content in stored(config.cluster, server).items()}
+        self._hashes = {one.certificate_der: file_hash(sent) for one, sent in stored(config.cluster, server).items()}
 
     def hashes(self) -> list[str]:
-        """Return the hashes of the stored proposals, for the replica's status."""
-        return sorted(set(self._hashes.values()))[:_HASHES_REPORTED]
+        """Return the hashes of the proposals that ``qunfs accept`` would find, for the replica's status."""
+        admins = {one.certificate_der for one in self._config.cluster.clients if self._hashes and is_upkeep_client(one)}
+        return sorted({sha256 for sender, sha256 in self._hashes.items() if sender in admins})[:_HASHES_REPORTED]
 
     def take(self, sender: Peer, content: bytes) -> Outcome:
         """Install, store or refuse a proposal.  This may reload cluster.toml, so call it only between batches."""
@@ -66,9 +66,12 @@ class Proposals:
         if not directory_tracking.is_in_place(cluster.run_directory):
             return Outcome.NOT_STORED
         sha256 = file_hash(content)
-        is_new = sha256 != self._config.file_sha256
-        if is_new and unreviewed.install_if_trusted(cluster, admin.certificate_der, content):
-            self._reload()
+        outcome = Outcome.WAITS
+        try:
+            if sha256 != self._config.file_sha256 and install_if_trusted(cluster, admin.certificate_der, content):
+                self._reload()
+        except BlockingIOError:
+            outcome = Outcome.BUSY
         if sha256 == self._config.file_sha256:
             return Outcome.IN_USE
         try:
@@ -76,8 +79,8 @@ class Proposals:
         except OSError as error:
             log.warning("the cluster.toml that %s proposes cannot be stored: %s", admin.name, error)
             return Outcome.NOT_STORED
-        self._hashes[admin.index] = sha256
-        return Outcome.WAITS
+        self._hashes[admin.certificate_der] = sha256
+        return outcome
 
     def _store(self, admin: Client, content: bytes) -> None:
         """Fill an admin's slot, and delete the slots of certificates that are no admin's any more."""
@@ -96,5 +99,4 @@ class Proposals:
 
 def _admin(cluster: Cluster, sender: Peer) -> Client | None:
     """Return the sender's entry in cluster.toml if it is an admin client."""
-    admins = filter(is_upkeep_client, cluster.clients)
-    return next((admin for admin in admins if sender == Peer("client", admin.index)), None)
+    return next((one for one in cluster.clients if sender == Peer("client", one.index) and is_upkeep_client(one)), None)

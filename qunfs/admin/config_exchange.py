@@ -1,5 +1,6 @@
 """Exchange cluster.toml with the replicas.  These functions block, and use connections of their own."""
 
+import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -17,6 +18,8 @@ from qunfs.protocol.model.errors import LocalError
 
 _OUTCOME_SECONDS: Final = 10.0
 """How long a replica may take to store a proposal, or to install it and reload."""
+_PAUSES_S: Final = (0.0, 0.1, 0.3, 0.6, 1.0, 2.0)
+"""The pause before each attempt to propose to a replica whose directory is locked."""
 _OUTCOMES: Final = {bytes([OUTCOME, outcome]): outcome for outcome in Outcome}
 _FAILURES: Final = {
     Outcome.REFUSED: "the sender is no admin client there",
@@ -41,7 +44,8 @@ class Delivery:
 
 def propose(cluster: Cluster, servers: Collection[int], client: str | None = None) -> Delivery:
     """Send cluster.toml to ``servers``, as ``client`` or the first admin here that they know.  No failure is raised."""
-    delivery = Delivery(missing=dict.fromkeys(servers, "this machine has no admin client's keys"))
+    whose = f" named {client}" if client else ""
+    delivery = Delivery(missing=dict.fromkeys(servers, f"no admin client{whose} has keys here"))
     if len(cluster.content) > CONTENT_BYTES_MAX:
         return Delivery(missing=dict.fromkeys(servers, "the file is too large to be sent"))
     for admin in cluster.clients:
@@ -83,16 +87,20 @@ def _send(new: Cluster, known: Cluster, keys: TlsIdentity, name: str, servers: s
         elif (replica.file_version or 0) >= new.version:
             delivery.missing[server] = f"another file with version {new.version} or later is in use there"
         else:
-            delivery.missing[server] = "no reply"
+            delivery.missing[server] = "no reply in time; the file may have arrived"
             receivers.append(server)
-    calls = RequestBatch([bytes([PROPOSE]) + new.content], lambda _, reply: _OUTCOMES.get(reply), _OUTCOME_SECONDS)
-    calls.run(known, keys, receivers, to_blocks=False)
-    outcomes |= {server: replies[0] for server, replies in calls.replies.items() if replies}
+    for pause_s in _PAUSES_S:
+        time.sleep(pause_s)
+        calls = RequestBatch([bytes([PROPOSE]) + new.content], lambda _, reply: _OUTCOMES.get(reply), _OUTCOME_SECONDS)
+        calls.run(known, keys, receivers, to_blocks=False)
+        outcomes |= {server: replies[0] for server, replies in calls.replies.items() if replies}
+        if not (receivers := [server for server in receivers if calls.replies[server] == [Outcome.BUSY]]):
+            break
     for server, outcome in outcomes.items():
         del delivery.missing[server]
         if outcome is Outcome.IN_USE:
             delivery.in_use.add(server)
-        elif outcome is Outcome.WAITS:
+        elif outcome in (Outcome.WAITS, Outcome.BUSY):
             delivery.waiting[server] = status.replicas[server].file_version or 0
             delivery.senders.add(name)
         else:
@@ -118,13 +126,9 @@ def _vouched(status: ClusterStatus) -> dict[str, list[int]]:
 def fetch(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], sha256: str) -> bytes | None:
     """Return the cluster.toml with this hash from the first of ``servers`` that has it, or None."""
     for server in servers:
-        calls = RequestBatch([bytes([FETCH])], _content_of, 0.0)
+        calls = RequestBatch([bytes([FETCH])], lambda _, reply: reply[1:] if reply[:1] == bytes([FILE]) else None, 0.0)
         calls.run(cluster, keys, [server], to_blocks=False)
         for content in calls.replies[server]:
             if file_hash(content) == sha256:
                 return bytes(content)
     return None
-
-
-def _content_of(_server: int, payload: bytes) -> bytes | None:
-    return payload[1:] if payload.startswith(bytes([FILE])) else None

@@ -123,7 +123,7 @@ def next_step(releases: RunningReleases, release: str, directory: str) -> str:
     if behind:
         return f"on the machine of {named('server', behind)}, review the newest cluster.toml: qunfs accept {directory}"
     if status.cluster.protocol < releases.protocol:
-        return "bring the newest cluster.toml to this machine"
+        return f"get the newest cluster.toml from the servers: qunfs accept {directory}"
     if ahead := releases.newer_servers():
         return f"run this command with the newer release of {named('server', ahead)}"
     if other:

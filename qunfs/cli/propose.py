@@ -21,7 +21,6 @@ def propose(directory: ClusterDirectory, client: ClientName = None) -> None:
 
     Exit codes: 0 every server has the file, 1 one lacks it (a line says why), 2 wrong usage.
     """
-    load(directory).client(client)  # This raises LocalError for an unknown name.
     require_newest(directory)
     cluster = load(directory)
     if not hand_over(cluster, take_over(cluster), client=client):

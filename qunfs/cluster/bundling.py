@@ -15,11 +15,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-lazy from cryptography import x509
-lazy from cryptography.exceptions import UnsupportedAlgorithm
-lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
 from qunfs.base import lookups
 from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.cluster import fork_check
@@ -124,16 +119,17 @@ def _take_keys(cluster: Cluster, member: Server | Client, folder: str, files: di
 
     A certificate is public, so without its private key a bundle could overwrite the only copy of that.
     """
+    from cryptography import exceptions, x509
+    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     def take(name: str) -> str:
         return files.pop(f"{folder}/{name}", b"").decode("ascii")
 
     try:
         public = load_pem_private_key(take("key.pem").encode(), None).public_key()
-        certificate_der = ssl.PEM_cert_to_DER_cert(take("cert.pem"))
-        if certificate_der != member.certificate_der:
-            return False
-        if public != x509.load_der_x509_certificate(certificate_der).public_key():
+        certified = x509.load_der_x509_certificate(member.certificate_der).public_key()
+        if ssl.PEM_cert_to_DER_cert(take("cert.pem")) != member.certificate_der or public != certified:
             return False
         if isinstance(member, Server):
             mac = X25519PrivateKey.from_private_bytes(bytes.fromhex(take("mac.key")))
@@ -141,7 +137,7 @@ def _take_keys(cluster: Cluster, member: Server | Client, folder: str, files: di
         if not cluster.replicates_contents:
             return True
         return fingerprint_of(bytes.fromhex(take(CONTENTS_KEY))) == cluster.key_fingerprint
-    except ValueError, TypeError, UnsupportedAlgorithm:
+    except ValueError, TypeError, exceptions.UnsupportedAlgorithm:
         return False
 
 

@@ -31,10 +31,18 @@ def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
     if brief:
         before["retired_index"] = after["retired_index"]
     phrases = [*_drops(old, new), *_compare("", before, after, brief)]
+    if _order(old, new) != _order(new, old):
+        phrases.append("reorders the clients, of which a machine uses its first by default")
     lost_versions = sorted({version for version, _ in set(old.history) - set(new.history)})
     if lost_versions and not brief:
         phrases.append(f"lacks {named('version', lost_versions)} of the history")
     return list(dict.fromkeys(phrases))
+
+
+def _order(cluster: Cluster, other: Cluster) -> list[str]:
+    """Return the names of the clients that both files have, in the order of the first."""
+    shared = {client.name for client in other.clients}
+    return [client.name for client in cluster.clients if client.name in shared]
 
 
 def summary(cluster: Cluster) -> list[str]:

@@ -4,7 +4,6 @@ import contextlib
 import fcntl
 import os
 import ssl
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -13,7 +12,6 @@ from qunfs.base.paths import creating, descriptor_of, give_to_owner, replacing, 
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
 """Names of a server's or client's key files.  The certificate marks a set as complete, so it comes last."""
-_POLL_S: Final = 0.02
 
 
 def new_certificate(directory: Path, common_name: str) -> bytes:
@@ -59,16 +57,11 @@ def ensure_directory(path: Path, mode: int = 0o700) -> None:
 
 
 @contextlib.contextmanager
-def lock_directory(directory: Path, wait_s: float | None = None) -> Iterator[None]:
+def lock_directory(directory: Path, waits: bool = True) -> Iterator[None]:
     """Lock a cluster directory against other changes of its keys and cluster.toml.
 
-    Raises OSError, also if ``wait_s`` is given and another process holds the lock for longer.
+    Raises OSError.  Unless it ``waits``, that is BlockingIOError if another process holds the lock.
     """
     with descriptor_of(directory, os.O_RDONLY | os.O_DIRECTORY) as opened:
-        for _ in range(round((wait_s or 0) / _POLL_S)):
-            with contextlib.suppress(BlockingIOError):
-                fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            time.sleep(_POLL_S)
-        fcntl.flock(opened, fcntl.LOCK_EX | (0 if wait_s is None else fcntl.LOCK_NB))
+        fcntl.flock(opened, fcntl.LOCK_EX | (0 if waits else fcntl.LOCK_NB))
         yield

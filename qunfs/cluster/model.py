@@ -38,6 +38,7 @@ Three numbers are easily confused.  ``version`` counts the changes of the file, 
 and ``protocol`` selects the formats that are sent and stored.
 """
 
+import hashlib
 import os
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -143,6 +144,11 @@ class Client:
     """True only for the pseudo-clients with which ``qunfs resize`` moves the cluster to new servers."""
     volume: int = 0
     """Id of the top directory of the volume to which the client is confined, or 0."""
+
+    @property
+    def certificate_sha256(self) -> str:
+        """The hash by which a machine pins this client's present key."""
+        return hashlib.sha256(self.certificate_der).hexdigest()
 
     @property
     def granted(self) -> admission.Rights:

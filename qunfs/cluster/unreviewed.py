@@ -5,7 +5,6 @@ never leaves its machine.  A proposal is compared as a whole with the file in us
 single difference of another kind makes it wait for ``qunfs accept``.
 """
 
-import hashlib
 import json
 import logging
 from collections.abc import Collection, Iterator
@@ -47,8 +46,8 @@ SETTINGS: Final = {
 
 STEP_MAX: Final = 16
 """How far one proposal may raise the version and the highest client index, so that a key cannot use them up."""
-_LOCK_WAIT_S: Final = 2.0
-"""Long enough for the other replicas of a directory, which get the same proposal at the same time."""
+BYTES_MAX: Final = 1 << 20
+"""Size of the largest file that needs no review.  Larger ones still travel, so a key cannot prevent its own removal."""
 
 
 @dataclass(frozen=True)
@@ -61,11 +60,7 @@ class Trust:
     def holder(self, cluster: Cluster) -> Client | None:
         """Return the admin client with the pinned certificate, or None if it was removed, rotated or demoted."""
         admins = filter(is_upkeep_client, cluster.clients)
-        return next((one for one in admins if _pin_of(one) == self.certificate_sha256), None)
-
-
-def _pin_of(client: Client) -> str:
-    return hashlib.sha256(client.certificate_der).hexdigest()
+        return next((one for one in admins if one.certificate_sha256 == self.certificate_sha256), None)
 
 
 def trust_in(directory: Path) -> Trust | None:
@@ -91,7 +86,7 @@ def set_trust(directory: Path, client: Client | None, kinds: Collection[str] = (
             if client is None:
                 path.unlink(missing_ok=True)
             else:
-                pin = f'certificate_sha256 = "{_pin_of(client)}"  # {client.name}'
+                pin = f'certificate_sha256 = "{client.certificate_sha256}"  # {client.name}'
                 keys.replace(path, f"format = 1\n{pin}\nkinds = {json.dumps(sorted(kinds))}\n", 0o644)
             sync_directory(directory)
     except OSError as error:
@@ -101,26 +96,28 @@ def set_trust(directory: Path, client: Client | None, kinds: Collection[str] = (
 def install_if_trusted(in_use: Cluster, certificate_der: bytes, content: bytes) -> bool:
     """Make ``content`` the directory's cluster.toml, if its sender is trusted with all that it changes.
 
-    Return False if it has to wait for review.  This waits at most two seconds for the directory's lock.
+    Return False if it has to wait for review.  A replica calls this, so it never waits for the directory's lock, but
+    raises BlockingIOError.
     """
     directory = in_use.directory
     path = directory / FILE_NAME
     try:
         trust = trust_in(directory)
-        holder = trust.holder(in_use) if trust else None
-        if trust is None or holder is None or holder.certificate_der != certificate_der:
+        if trust is None or (holder := trust.holder(in_use)) is None or holder.certificate_der != certificate_der:
             return False
-        if not kinds_of(in_use, parse(path, content)) <= trust.kinds:
+        if len(content) > BYTES_MAX or not kinds_of(in_use, parse(path, content)) <= trust.kinds:
             return False
         reviewed = accepting.review(directory, content, path)
-        with keys.lock_directory(directory, _LOCK_WAIT_S):
+        with keys.lock_directory(directory, waits=False):
             saved = read(path)
             # The operator may just have withdrawn the trust, or put a file here that the replica does not use yet.
             if trust_in(directory) != trust or saved not in (in_use.content, content):
                 return False
             if saved != content:
                 accepting.write(reviewed)
-    except (LocalError, OSError) as error:
+    except BlockingIOError:
+        raise
+    except Exception as error:  # Whatever the bytes do to a parser, they must not stop the replica.
         log.warning("a proposed %s waits for review: %s", FILE_NAME, error)
         return False
     return True

@@ -29,6 +29,8 @@ class Outcome(IntEnum):
     REFUSED = 2
     """The sender is no admin client in the replica's cluster.toml, or the file is too large."""
     NOT_STORED = 3
+    BUSY = 4
+    """The file waits only because the directory is locked, as by another replica that installs it.  Send it again."""
 
 
 def pack_file(content: bytes) -> bytes:

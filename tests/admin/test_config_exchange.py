@@ -38,3 +38,22 @@ def test_an_earlier_release_gets_no_proposal_and_a_liar_speaks_only_for_itself(t
     monkeypatch.setattr(config_exchange.RequestBatch, "run", run)
     delivery = config_exchange.propose(new, range(6))
     assert (set(delivery.missing), delivery.in_use, delivery.waiting) == ({0, 1, 2}, {3}, {4: 1, 5: 1})
+
+
+def test_only_busy_replicas_are_asked_again_and_not_for_ever(tmp_path, monkeypatch):
+    cluster.create(tmp_path / "c", b=1)
+    new = add_client(tmp_path / "c", "guest", squash="root")
+    replies = {0: [Outcome.BUSY, Outcome.IN_USE], 1: [Outcome.WAITS], 2: [Outcome.BUSY] * 3, 3: [Outcome.BUSY, None]}
+
+    def run(batch, _cluster, _keys, servers, to_blocks):
+        for server in servers:
+            if (reply := replies[server].pop(0)) is not None:
+                batch.replies[server].append(reply)
+
+    answers = [{"file_version": 1, "file_sha256": "old"}] * 6
+    monkeypatch.setattr(config_exchange, "status_as", lambda *_: ClusterStatus(new, answers))
+    monkeypatch.setattr(config_exchange, "_PAUSES_S", (0, 0, 0))
+    monkeypatch.setattr(config_exchange.RequestBatch, "run", run)
+    delivery = config_exchange.propose(new, range(4))
+    assert (delivery.missing, delivery.in_use, set(delivery.waiting)) == ({}, {0}, {1, 2, 3})
+    assert not any(replies.values())

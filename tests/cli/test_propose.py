@@ -11,6 +11,7 @@ from qunfs.admin.health.collect import collect_servers
 from qunfs.admin.health.direct_queries import status_as
 from qunfs.admin.health.problems import problems
 from qunfs.base.steps import Do, actions_of
+from qunfs.cli.resize import EXIT_WAITING
 from qunfs.cluster import load, unreviewed
 from qunfs.cluster.cluster_creation import free_addresses
 from qunfs.cluster.file import file_hash
@@ -93,3 +94,14 @@ def test_a_connection_for_the_file_is_not_counted_as_a_program(tmp_path):
                 eventually(lambda: (reactor.poll(0.1), handler.on_frames.called)[1])  # noqa: B023
                 replica = status_as(made, made.client_tls(first.name), [0]).replicas[0]
                 assert (replica.programs_max[first.index], replica.programs_max[second.index]) == (1, 0)
+
+
+def test_the_first_file_of_a_resize_can_be_proposed():
+    old, new = free_addresses(2)
+    distribute(said_here("init", "admin", "-b", 0, "-t", 0, "--servers", card("a", old)), "a")
+    await_health()
+    assert here("resize", "admin", "--servers", card("b", new), "--yes")[0] == EXIT_WAITING
+    assert here("propose", "admin", "--client", "nobody")[0] == 1
+    run_here("propose", "admin")
+    accept("a")
+    assert load("a").resize is not None

@@ -3,14 +3,26 @@
 import dataclasses
 import shutil
 import ssl
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
 
-from qunfs.cluster import Client, Cluster, Genesis, Server, Times, config_updates, create, keys, load, unreviewed
+from qunfs.cluster import (
+    Client,
+    Cluster,
+    Genesis,
+    Server,
+    Times,
+    config_diff,
+    config_updates,
+    create,
+    keys,
+    load,
+    unreviewed,
+)
 from qunfs.cluster.file import parse, text_of
 from qunfs.cluster.history import link_of, next_version
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule, Snapshots
@@ -252,15 +264,32 @@ def test_operators_own_file_is_not_overwritten(old: Cluster) -> None:
     assert not installs(old, after(old, snapshots=HOURLY))
 
 
-def test_replicas_of_one_directory_all_succeed(old: Cluster) -> None:
+def test_held_lock_is_not_waited_for(old: Cluster) -> None:
     new = after(old, snapshots=HOURLY)
-    sender = old.client("admin").certificate_der
-    with ThreadPoolExecutor() as pool:
-        assert all(pool.map(lambda _: install_if_trusted(old, sender, new.content), range(3)))
+    with keys.lock_directory(old.directory), pytest.raises(BlockingIOError):
+        installs(old, new)
+    assert installs(old, new)
+    assert install_if_trusted(old, old.client("admin").certificate_der, new.content), "as for a second replica"
     assert (old.directory / "cluster.toml.old").read_bytes() == old.content
 
 
-def test_held_lock_makes_it_wait(old: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(unreviewed, "_LOCK_WAIT_S", 0.1)
-    with keys.lock_directory(old.directory):
-        assert not installs(old, after(old, snapshots=HOURLY))
+def test_large_file_waits(old: Cluster) -> None:
+    new = after(old, snapshots=HOURLY)
+    assert not installs(old, replace(new, content=new.content.ljust((1 << 20) + 1, b"#")))
+    assert installs(old, replace(new, content=new.content.ljust(1 << 20, b"#")))
+
+
+def test_unknown_keys_do_not_flood_the_log(old: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    junk = "".join(f"key{number} = 1\n" for number in range(1000)).encode()
+    assert not installs(old, replace(old, content=junk + after(old).content))
+    assert len(caplog.records) == 100
+
+
+def test_any_failure_of_a_parser_makes_it_wait(old: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unreviewed, "_settings", Mock(side_effect=RecursionError))
+    assert not installs(old, after(old, snapshots=HOURLY))
+
+
+def test_review_shows_another_order(original: Cluster) -> None:
+    assert len(config_diff.changes(original, after(original, clients=original.clients[::-1]))) == 1
+    assert len(config_diff.changes(original, without(original, "ann"))) == 1

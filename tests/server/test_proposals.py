@@ -1,8 +1,8 @@
 """What a replica does with a proposed cluster.toml, and what ``accept`` then finds.  No process runs."""
 
-import hashlib
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import typer
@@ -11,7 +11,7 @@ from qunfs import cluster
 from qunfs.admin import config_exchange, waiting_files
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.cli.accept import accept
-from qunfs.cluster import config_updates, load, unreviewed
+from qunfs.cluster import config_updates, keys, load, unreviewed
 from qunfs.cluster.file import file_hash
 from qunfs.net.config_messages import CONTENT_BYTES_MAX, Outcome
 from qunfs.net.tls import Peer
@@ -68,11 +68,12 @@ def test_a_proposal_waits_without_effect_and_outlives_a_restart(site):
     assert site.propose("ann", before) is Outcome.IN_USE
 
 
-def test_a_slot_is_the_bytes_under_the_hash_of_the_certificate(site):
-    name = hashlib.sha256(site.config.cluster.client("bob").certificate_der).hexdigest()
-    (site.server / "servers/0/proposals").mkdir()
-    (site.server / "servers/0/proposals" / name).write_bytes(new := site.change())
-    assert site.chosen() == new
+def test_a_stored_slot_and_stored_trust_are_read(tmp_path):
+    """The folder is what a server's machine had when these formats were new.  Never write it again."""
+    stored = load(shutil.copytree(Path(__file__).with_name("proposals-1"), tmp_path / "c"))
+    ((admin, content),) = proposals.stored(stored, 0).items()
+    assert unreviewed.install_if_trusted(stored, admin.certificate_der, content)
+    assert (admin.name, load(stored.directory).client("guest").squash) == ("ann", "root")
 
 
 def test_only_admin_clients_may_propose(site):
@@ -108,6 +109,7 @@ def test_the_proposal_of_a_removed_admin_is_not_offered_and_is_deleted(site):
     site.propose("bob", later := site.change())
     (site.server / "cluster.toml").write_bytes(without_bob)
     site.config.reload()
+    assert site.replica.hashes() == []
     with pytest.raises(LocalError):
         site.chosen(file_hash(later))
     site.propose("ann", later)
@@ -157,3 +159,11 @@ def test_a_trusted_change_is_used_at_once_also_by_a_second_replica_of_the_direct
     assert proposals.Proposals(other, 1, other.reload).take(Peer("client", ann.index), new) is Outcome.IN_USE
     assert site.config.cluster.content == other.cluster.content == new
     assert site.propose("ann", site.change()) is Outcome.WAITS
+
+
+def test_a_trusted_change_is_stored_while_the_directory_is_locked(site):
+    unreviewed.set_trust(site.server, site.config.cluster.client("ann"), ["grant"])
+    with keys.lock_directory(site.server):
+        assert site.propose("ann", new := site.change()) is Outcome.BUSY
+    assert site.chosen() == new
+    assert site.propose("ann", new) is Outcome.IN_USE

@@ -88,7 +88,7 @@ STEPS: Final[dict[str, Steps]] = {
     REFUSED: (note("nothing listens at that address; start the server there, or see its log"),),
     TIMED_OUT: (note("its host is down or overloaded, its process hangs, or a firewall drops packets"),),
     "wrong certificate": (
-        note("fetch the newest cluster.toml", "it has new keys"),
+        note("get the newest cluster.toml with qunfs accept", "it has new keys"),
         note("else check what listens on its port"),
     ),
     "another cluster.toml": (note("run qunfs accept there, unless this client was removed"),),

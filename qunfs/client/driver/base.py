@@ -651,7 +651,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
             return
         why = (
             f"the servers refuse the keys of client {self._principal.name}: if it was removed, use another client; "
-            f"if it is new or has new keys, bring this machine its bundle, and the servers the newest {FILE_NAME}"
+            f"if it is new or has new keys, accept its bundle here, and the newest {FILE_NAME} at the servers"
         )
         for driver in self._pumps:
             driver.fail_waiting(why)

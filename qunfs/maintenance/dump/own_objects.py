@@ -95,7 +95,7 @@ async def load_own_objects(core: QueryUpdate, lines: Iterable[ObjectLine]) -> se
         except OperationRefused as error:
             if type(error) is not OperationRefused:  # Its subclasses know their cause.
                 raise
-            raise LocalError(f"{error}: give all servers this machine's cluster.toml, and run this again") from error
+            raise LocalError(f"{error}: run qunfs accept at each server, and then this again") from error
         if not reply.ok:
             raise LocalError(f"replicas refuse the objects of your own types: {reply.status.name}")
         kept.update(reply.result)

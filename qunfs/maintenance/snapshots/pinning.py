@@ -86,7 +86,7 @@ class SnapshotPinner:
         """
         for server, condition in self.conditions.items():
             if condition.dropped < self._blocks.cluster.snapshots.drop_version:
-                self._holders.exclude(server, f"it has yet to drop snapshots: bring it the newest {FILE_NAME}")
+                self._holders.exclude(server, f"it has yet to drop snapshots: accept the newest {FILE_NAME} there")
         self._holders.require_enough()
 
     async def _checked_condition(self, server: int) -> StoreHealth:

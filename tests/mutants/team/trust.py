@@ -1,10 +1,11 @@
 """Broken trust in advance, and broken checks of bundles."""
 
+from contextlib import nullcontext
 from dataclasses import replace as changed
 
-from qunfs.cluster import bundling, unreviewed
+from qunfs.cluster import bundling, config_diff, keys, tables, unreviewed
 from qunfs.cluster.file import read, text_of
-from qunfs.cluster.model import is_upkeep_client
+from qunfs.cluster.model import Client, is_upkeep_client
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -17,7 +18,7 @@ BUNDLE_TEST = "tests/cluster/test_bundling.py::test_"
 @mutant("trust pins a certificate", RULES, f"{TEST}only_the_pinned_key_of_an_admin_is_trusted")
 def trust_pins_a_name() -> None:
     """Trust passes to a client's next key."""
-    replace(unreviewed._pin_of, lambda client: client.name)
+    Client.certificate_sha256 = property(lambda client: client.name)  # type: ignore[assignment,method-assign]
 
 
 @mutant("only an admin is trusted", RULES, f"{TEST}only_the_pinned_key_of_an_admin_is_trusted")
@@ -78,6 +79,30 @@ def granted_client_reuses_an_index() -> None:
 def proposal_overwrites_an_edit() -> None:
     """A proposal undoes what the operator has just written."""
     wrap(read, lambda real, path: real(path).replace(b"=  ", b"= "), inside=unreviewed.install_if_trusted)
+
+
+@mutant("a trusted key cannot outgrow what travels", RULES, f"{TEST}large_file_waits")
+def trusted_file_has_any_size() -> None:
+    """Comments leave no room for the proposal that removes their author."""
+    vars(unreviewed)["BYTES_MAX"] = 1 << 30
+
+
+@mutant("warnings are limited", "qunfs/cluster/tables.py", f"{TEST}unknown_keys_do_not_flood_the_log")
+def every_unknown_key_is_reported() -> None:
+    """One proposal occupies a replica for a minute."""
+    vars(tables)["WARNINGS_MAX"] = None
+
+
+@mutant("a held lock is reported at once", RULES, f"{TEST}held_lock_is_not_waited_for")
+def proposal_ignores_the_lock() -> None:
+    """A proposal is installed in the middle of an operator's change."""
+    returns(keys.lock_directory, nullcontext(), inside=unreviewed.install_if_trusted)
+
+
+@mutant("a review shows the clients' order", "qunfs/cluster/config_diff.py", f"{TEST}review_shows_another_order")
+def reordering_changes_no_setting() -> None:
+    """Another client becomes a machine's default unnoticed."""
+    returns(config_diff._order, [])
 
 
 @mutant("a bundle holds only keys", BUNDLE_RULES, f"{BUNDLE_TEST}foreign_files_are_refused")

@@ -113,15 +113,15 @@ class Operator:
     def take_steps(self, said, old, new):
         """Do what the command has asked of the servers' machines, with its own words."""
         starts = re.findall(r"start new servers? .* on (\w+), .*: (qunfs bundle .*)", said)
-        reloads = re.findall(rf"bring {FILE} to (\w+), and run there .*: (qunfs .*)", said)
+        reloads = re.findall(r"for old .*, run here: (qunfs .*); then on (\w+): (qunfs .*)", said)
         assert [host for host, _ in starts] == list(dict.fromkeys(new.hosts))
-        assert [host for host, _ in reloads] == list(dict.fromkeys(old.hosts))
-        assert f"bring {FILE} to all machines with clients" in said
+        assert [host for _, host, _ in reloads] == list(dict.fromkeys(old.hosts))
         for _, command in starts:
             self.run("desk", command.replace("REMOTE_DIR", str(C)))
-        for host, command in reloads:
-            self.bring_file(host)
-            self.run(host, command.replace("REMOTE_DIR", str(C)))
+        sha256 = re.findall("[0-9a-f]{64}", self.run("desk", f"sha256sum {FILE}"))[0]
+        for propose, host, accept in reloads:
+            self.run("desk", propose, None)  # A liar need not confirm it.
+            self.run(host, f"{accept.replace('REMOTE_DIR', str(C))} --hash {sha256} --yes")
 
     def corrupt(self, level):
         for server, kinds in level.liars.items():

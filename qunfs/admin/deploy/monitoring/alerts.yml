@@ -179,7 +179,7 @@ groups:
         annotations:
           problem: CONFIG_OUTDATED
           summary: Replica {{ $labels.server }} uses an older cluster.toml.
-          description: Send the newest file to its machine and run qunfs accept there.
+          description: Run qunfs accept on its machine, after qunfs propose if nothing waits there.
 
       - alert: QunfsBlockServerDown
         expr: qunfs_blocks_up == 0
