@@ -96,7 +96,7 @@ def every_unknown_key_is_reported() -> None:
 @mutant("a held lock is reported at once", RULES, f"{TEST}held_lock_is_not_waited_for")
 def proposal_ignores_the_lock() -> None:
     """A proposal is installed in the middle of an operator's change."""
-    returns(keys.lock_directory, nullcontext(), inside=unreviewed.install_if_trusted)
+    vars(keys)["lock_directory"] = lambda directory, waits=True: nullcontext()
 
 
 @mutant("a review shows the clients' order", "qunfs/cluster/config_diff.py", f"{TEST}review_shows_another_order")
