@@ -15,6 +15,7 @@ from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.adoption import adopt, elected
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import mask_of
 
 log = logging.getLogger("qunfs.client")
 
@@ -53,11 +54,10 @@ class ConfigFollower:
 
         This blocks, and raises LocalError if the client's keys are unusable.
         """
-        if status is None:
-            status = status_as(cluster, cluster.client_tls(self._client), range(cluster.n))
+        status = status or self._ask(cluster)
         votes = {server: (one.file_version, one.file_sha256) for server, one in status.replicas.items()}
-        if winner := elected(cluster, votes):
-            return self._fetched(cluster, *winner)
+        if winner := elected(status.cluster, votes):
+            return self._fetched(status.cluster, *winner) or cluster
         if (version := newest(status)) > max(cluster.version, self._warned_version):
             self._warned_version = version
             log.warning(
@@ -67,7 +67,14 @@ class ConfigFollower:
             )
         return cluster
 
-    def _fetched(self, cluster: Cluster, sha256: str, voters: list[int]) -> Cluster:
+    def _ask(self, cluster: Cluster) -> ClusterStatus:
+        """Query the present servers.  If a resize may have sealed them, query its new ones, as a mount would."""
+        status = status_as(cluster, cluster.client_tls(self._client), range(cluster.n))
+        if cluster.resize and not cluster.is_new_set and cluster.quorums.exceeds_faulty(mask_of(status.silent())):
+            return self._ask(cluster.sets()[-1])
+        return status
+
+    def _fetched(self, cluster: Cluster, sha256: str, voters: list[int]) -> Cluster | None:
         """Fetch and adopt the elected file.  A refused one is tried again only when this client's file has changed."""
         attempt = (sha256, cluster.stamp)
         if attempt != self._refused and (content := fetch(cluster, cluster.client_tls(self._client), voters, sha256)):
@@ -78,7 +85,8 @@ class ConfigFollower:
                 log.error("client %s keeps version %d: %s", self._client, cluster.version, error)
             else:
                 log.info("client %s takes version %d of %s from the servers", self._client, cluster.version, FILE_NAME)
-        return cluster
+                return cluster
+        return None
 
 
 async def follow_file(first: Driver, *others: Driver | None, poll: Poll | None = None) -> None:

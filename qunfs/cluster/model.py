@@ -124,7 +124,7 @@ class Server:
         return [(self.host, port) for port in (self.port, self.block_port) if port]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Client:
     """A client's entry in cluster.toml: its certificate, its rights, and the uids and gids that it may act as.
 
@@ -157,9 +157,9 @@ class Client:
         squash = admission.Squash(self.squash)
         return admission.Rights(writes, squash, self.uids, self.gids, self.moves, self.volume, self.quota_bytes)
 
-    @property
+    @cached_property
     def allowed_ids(self) -> tuple[range, range]:
-        """The uids and the gids that the client may act for."""
+        """The uids and the gids that the client may act for.  A mount reads this at each request."""
         lowest = int(self.squash != "none")
         return range(self.uids[0] or lowest, self.uids[1] + 1), range(self.gids[0] or lowest, self.gids[1] + 1)
 

@@ -12,7 +12,6 @@ from typing import Final
 from qunfs.protocol.model.operation import Credentials
 
 NOBODY: Final = 65534
-_ANONYMOUS: Final = Credentials(NOBODY, NOBODY)
 _ALL: Final = range(2**32)
 
 
@@ -22,7 +21,7 @@ class IdMapping:
 
     allowed: Callable[[], tuple[range, range]] = lambda: (_ALL, _ALL)
     """Function that returns the uids and gids that the client may act for now.  They can change at any time."""
-    anonymous: Credentials = _ANONYMOUS
+    anonymous: Credentials = Credentials(NOBODY, NOBODY)  # noqa: RUF009 - immutable
 
     def mapped(self, who: Credentials) -> Credentials:
         """Make user 0 and group 0 anonymous where they are forbidden, and drop forbidden supplementary groups.

@@ -3,6 +3,7 @@
 import logging
 import subprocess
 import sys
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.status_queries import status_through
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import open_client
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.cluster import fork_check
 from qunfs.cluster.config_updates import add_client, rotate_server, set_client
 from qunfs.cluster.file import file_hash
@@ -26,6 +28,7 @@ from qunfs.objects import REGISTRY
 from tests.support import clusters
 from tests.support.client_machines import client_machine
 from tests.support.commands import run_here
+from tests.support.nfs_cluster import Server
 from tests.support.programs import TIMEOUT_S, eventually
 
 
@@ -143,6 +146,20 @@ def test_a_mount_beside_a_server_follows_and_leaves_its_files_alone(changed, out
         (at / "file").write_text("text")
     assert cluster.load(outdated.directory).version == 1
     assert not fork_check.others(outdated)
+
+
+@pytest.mark.parametrize("stands_by", [False, True])
+def test_an_nfs_server_follows(changed, outdated, tmp_path, stands_by):
+    with ExitStack() as stack:
+        if stands_by:
+            stack.enter_context(closing(ContentStore(tmp_path / "folder")))
+        server = Server(
+            outdated.directory, "client-1", tmp_path / "log", "--standby", "--contents", tmp_path / "folder"
+        )
+        stack.callback(server.kill)
+        server.says("standing by" if stands_by else "serving")
+        eventually(lambda: cluster.load(outdated.directory).content == changed[1].content)
+        server.stop()
 
 
 def test_a_mount_starts_although_its_rights_were_narrowed_while_it_was_off(changed, outdated, tmp_path):

@@ -304,6 +304,8 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         The connection to a server with new keys is closed, because the MACs that the client has cached for it are no
         longer valid.  The client reconnects until the server answers with the new keys.
         """
+        if new.version < self._cluster.version:  # The servers have supplied a newer one while this one was read.
+            raise LocalError(f"version {new.version} is older than version {self._cluster.version}")
         principal = new.client(self._principal.name)
         if principal.index != self._principal.index:
             raise LocalError(f"client {principal.name} was removed and a new client has its name: mount again")

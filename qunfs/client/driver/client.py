@@ -427,9 +427,11 @@ class QuClient(ClientNetworkDriver[Client], QueryUpdate):
 
         Raises LocalError, and changes nothing, if it cannot.
         """
-        volume = self.volume
+        before = self._principal
         super().take_over(new)
-        if self.volume != volume:
+        if self._principal != before:
+            self._client.rights_changed()
+        if self.volume != before.volume:
             log.error("client %s has another volume now, so its requests fail: mount again", self._principal.name)
         self._update_registers()
         self._use_limits()

@@ -69,6 +69,7 @@ class LeaseHoldingClient(QuClient):
             answers = holder.answer_here(calls, time.monotonic())
             if answers is not None:
                 return answers
+        self._drop_forbidden_groups(*calls)
         if not self.uses_read_leases:
             return await super().query(*calls)
         # Then try the answers that are cached under read leases, and send only the other calls.
@@ -83,6 +84,13 @@ class LeaseHoldingClient(QuClient):
             notify_observers(self.observers, CompletedOperation("query", calls, answers, 0.0, True))
         await self._yield_to_trio()
         return answers
+
+    def _drop_forbidden_groups(self, *calls: Call) -> None:
+        """Keep a user's descriptors and locks working if they date from before the client lost some of its groups."""
+        gids = self._principal.allowed_ids[1]
+        for call in calls:
+            if (groups := call.credentials.groups) and not (min(groups) in gids and max(groups) in gids):
+                call.credentials = call.credentials._replace(groups=tuple([one for one in groups if one in gids]))
 
     def read_lease(self, obj: int) -> LeasedVersion | None:
         """Return an object's cached answers if a read lease shows that they are current."""
@@ -111,6 +119,7 @@ class LeaseHoldingClient(QuClient):
 
     async def update(self, call: Call) -> bytes:
         """Run an update, and queue it for write-back without waiting where possible."""
+        self._drop_forbidden_groups(call)
         holder = self.holder
         now = time.monotonic()
         holder.wall_ns = WALL.now()
@@ -172,6 +181,7 @@ class LeaseHoldingClient(QuClient):
 
         The commit is not sent until the caller has stored its blocks.
         """
+        self._drop_forbidden_groups(call)
         holder = self.holder
         began = time.monotonic()
         holder.wall_ns = WALL.now()
@@ -197,6 +207,7 @@ class LeaseHoldingClient(QuClient):
 
     async def ahead(self, call: Call) -> Any:
         """Run an update or query without waiting for the write-back queue, and return its result."""
+        self._drop_forbidden_groups(call)
         self._client.wall_ns = WALL.now()
         return await self._finish(self.holder.submit_ahead(call, time.monotonic()))
 

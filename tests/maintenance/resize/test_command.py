@@ -214,6 +214,12 @@ def test_a_program_on_another_machine_takes_both_files_from_the_servers(tmp_path
     with running(c) as before:
         trio.run(run, client_machine(before, tmp_path / "there"))
 
+        # Upkeep has no running client that would have moved to the new servers.
+        halfway = client_machine(cluster.load(c), tmp_path / "halfway").directory
+        shutil.copy(tmp_path / "there" / "cluster.toml.old", halfway / "cluster.toml")
+        assert cluster.load(halfway).resize
+        assert config_following.ConfigFollower("client-1").latest(cluster.load(halfway)).resize is None
+
 
 @pytest.mark.full
 @pytest.mark.parametrize("step", ["sealed", "decided"])

@@ -3,6 +3,7 @@
 from dataclasses import replace as changed
 
 from qunfs.admin.config_following import ConfigFollower
+from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.cluster import adoption, fork_check, reload_check
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from tests.mutants.mutant import mutant
@@ -76,3 +77,14 @@ def refused_files_are_fetched_again() -> None:
         return real(follower, *arguments)
 
     wrap(ConfigFollower._fetched, fetched)
+
+
+@mutant(
+    "a client never goes back to an older file",
+    "qunfs/client/driver/base.py",
+    "tests/client/driver/test_changed_rights.py::test_a_version_that_was_overtaken_while_it_was_read_is_refused",
+    quick=False,
+)
+def a_slow_reload_undoes_an_adoption() -> None:
+    """The watcher gives a client the version that it read before the client adopted a newer one."""
+    wrap(ClientNetworkDriver.take_over, lambda real, self, new: real(self, changed(new, version=self.cluster.version)))

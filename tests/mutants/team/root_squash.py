@@ -2,10 +2,12 @@
 
 from dataclasses import replace as changed
 
+from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.cluster import config_updates
 from qunfs.cluster.model import Client
 from qunfs.fuse_client.callers import NonRootRequestRunner
 from qunfs.nfs.id_mapping import IdMapping
+from qunfs.protocol.client import state_machine
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -14,6 +16,7 @@ CALLERS = "fuse_client/callers.py"
 UPDATES = "qunfs/cluster/config_updates.py"
 MAPPED = "tests/nfs/test_id_mapping.py::test_only_a_forbidden_0_becomes_anonymous"
 CHECKS = "tests/fuse_client/test_squashed_root.py"
+NARROWED = "tests/client/driver/test_changed_rights.py::test_"
 SET = "tests/cli/test_client.py"
 
 
@@ -32,7 +35,8 @@ def root_becomes_the_lowest_uid() -> None:
 @mutant("a confined client is root in its volume", MAPPING, MAPPED)
 def root_of_a_volume_is_squashed() -> None:
     """Then a team cannot manage its own volume."""
-    wrap(Client.allowed_ids, lambda real, self: real(self if self.may_act_for_root else changed(self, squash="root")))
+    allowed_ids = Client.allowed_ids.func
+    wrap(allowed_ids, lambda real, self: real(self if self.may_act_for_root else changed(self, squash="root")))
 
 
 @mutant(
@@ -74,3 +78,25 @@ def set_changes_the_index() -> None:
 def set_demotes_the_last_admin() -> None:
     """Then no client can run upkeep or propose a change."""
     replace(config_updates.changed_client, lambda cluster, name, **changes: changed(cluster.client(name), **changes))
+
+
+@mutant(
+    "old descriptors lose forbidden groups",
+    "qunfs/client/driver/holder.py",
+    f"{NARROWED}an_allowed_user_goes_on",
+    quick=False,
+)
+def old_credentials_keep_their_groups() -> None:
+    """Then an allowed user's open files and locks fail once the client is narrowed."""
+    returns(LeaseHoldingClient._drop_forbidden_groups, None)
+
+
+@mutant(
+    "new rights end old admissions",
+    "qunfs/client/driver/client.py",
+    f"{NARROWED}no_change_is_queued_for_a_lost_user",
+    quick=False,
+)
+def old_credentials_stay_admitted() -> None:
+    """Then a mount acknowledges changes that the replicas will refuse."""
+    returns(state_machine.Client.rights_changed, None)

@@ -93,6 +93,17 @@ def test_a_running_mount_follows_its_rights(machine, option):
     assert owners() == "0\n"
 
 
+def test_an_allowed_users_descriptor_and_lock_outlast_a_narrowing(machine):
+    allow(machine, "--squash none --uids all --gids all")
+    machine.run("mount -t qunfs cluster mnt -o client=desk; mkfifo -m 666 locked narrowed")
+    before = "exec 3>>mnt/log; flock 3; echo a >&3; echo >locked"
+    after = "read x <narrowed; echo b >&3; sync mnt/log; flock -u 3; flock 3"
+    narrow = "qunfs client set cluster desk --gids 1000-65534 --yes"
+    followed = "until touch mnt/followed 2>/dev/null; do sleep 0.1; done"
+    machine.run(f"{ANN} sh -ec '{before}; {after}' & read x <locked; {narrow}; {followed}; echo >narrowed; wait $!")
+    assert machine.run("cat mnt/log") == "a\nb\n"
+
+
 @pytest.mark.skipif(not shutil.which("nfs-cp"), reason="needs libnfs-utils: run scripts/setup --for-tests")
 def test_an_nfs_server_squashes_root_whatever_it_exports(machine, tmp_path):
     allow(machine, "--squash root --uids all --gids all")
