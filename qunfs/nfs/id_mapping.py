@@ -23,6 +23,10 @@ class IdMapping:
     """Function that returns the uids and gids that the client may act for now.  They can change at any time."""
     anonymous: Credentials = Credentials(NOBODY, NOBODY)  # noqa: RUF009 - immutable
 
+    def squashes_root(self) -> bool:
+        """Return whether the client may not act for user 0 now."""
+        return 0 not in self.allowed()[0]
+
     def mapped(self, who: Credentials) -> Credentials:
         """Make user 0 and group 0 anonymous where they are forbidden, and drop forbidden supplementary groups.
 

@@ -17,6 +17,7 @@ from qunfs.client.vfs.name_cache import NameCache
 from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker
+from qunfs.nfs.id_mapping import IdMapping
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -138,7 +139,7 @@ async def test_only_an_unconfirmed_move_leads_to_a_placeholder(autojump_clock, s
 
 async def test_a_name_is_not_evicted_while_it_may_be_used(autojump_clock, store):
     dentries = DentryTracker(
-        FileTable(store, Inodes(1.0, trio.current_time, 3), NameCache()), 1.0
+        FileTable(store, Inodes(1.0, trio.current_time, 3), NameCache()), 1.0, IdMapping()
     )  # The root has an inode too.
     for obj in (2001, 2002, 2003):
         dentries.bind(ROOT, b"%d" % obj, obj, trio.current_time())

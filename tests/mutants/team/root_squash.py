@@ -57,7 +57,7 @@ def squashed_root_reads_caches() -> None:
 )
 def capable_user_is_retried_as_anonymous() -> None:
     """Then a user with a capability acts as the anonymous user."""
-    returns(NonRootRequestRunner.squashes_root, False)
+    returns(IdMapping.squashes_root, False)
 
 
 @mutant(

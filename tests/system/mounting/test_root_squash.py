@@ -54,6 +54,10 @@ def test_root_mounts_by_the_guide_and_is_anonymous(machine, option):
     assert run(f"{ANN} sh -ec '{own}'") == "secret\nf\n"
     for command in ("cat closed", "ls d", "cat d/f", "tee -a open </dev/null", "truncate -s0 open", "touch d/g"):
         assert DENIED in run(f"{ANN} cat closed d/f; ! {command}"), command
+    run(f"{ANN} sh -ec 'mkdir -p d/sub/deeper; echo a > d/sub/f; echo a > d/sub/deeper/f'")
+    for command in ("cat d/sub/f", "ls d/sub", "stat d/sub", "cat d/sub/deeper/f", "env -C d/sub true"):
+        assert DENIED in run(f"{ANN} cat d/sub/f d/sub/deeper/f; ! {command}"), command
+    assert run(f"{ANN} sh -ec 'cd d/sub; cat f; /bin/pwd'").endswith("/d/sub\n")
     for command in ("chmod 666 open", "chown 0 roots", "rm open", "mv roots open", "touch -hd 2001-01-01 open"):
         assert "not permitted" in run(f"! {command}"), command
     assert run("cat open; stat -c %u:%a open") == "a\n1001:644\n"
