@@ -11,7 +11,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from qunfs.api.own_types.object_type import UserDefinedMethod
+from qunfs.api.own_types.object_type import ObjectType, UserDefinedMethod
 from qunfs.api.own_types.time_limit import TooSlow, limited
 from qunfs.api.own_types.user_object_state import RowState
 from qunfs.api.own_types.values import encoded, packed, unpacked
@@ -81,11 +81,11 @@ A client resends a request that gets no quick reply, and running every copy woul
 
 def register(registry: Registry, method: UserDefinedMethod[..., Any]) -> None:
     """Register a user-defined method as a dry-run query and, if it changes state, as the update that applies it."""
-    version = method.of.version
-    registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
-    if method.is_update:
-        body = partial(_commit, method)
-        registry.register(Method(method.commit, version, MethodClass.UPDATE, body, grows=True, alone=True))
+    for version in method.of.served.values():
+        registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
+        if method.is_update:
+            body = partial(_commit, method)
+            registry.register(Method(method.commit, version, MethodClass.UPDATE, body, grows=True, alone=True))
 
 
 def _trial(method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:
@@ -169,7 +169,7 @@ def _run_uncached(
     try:
         result, changes = limited(lambda: (packed(method(state, *args, **kwargs), "the result"), state.changes()))
     except BaseException as error:  # This includes SystemExit.
-        return CallOutcome(updates, _describe_error(error, method.of.file), is_open=isinstance(error, TooSlow)), []
+        return CallOutcome(updates, _describe_error(error, method.of), is_open=isinstance(error, TooSlow)), []
     finally:
         if state.failure is not None:
             raise state.failure
@@ -180,10 +180,13 @@ def _run_uncached(
     return CallOutcome(updates, "", result, _digest(pack((result, changes)))), changes
 
 
-def _describe_error(error: BaseException, file: str) -> str:
-    """Describe an exception in a text that is the same at every replica, and so has a line number but no path."""
+def _describe_error(error: BaseException, kind: ObjectType) -> str:
+    """Describe an exception in a text that is the same at every replica, and so has no path.
+
+    It has a line number only if the version is the file's hash.  Files of one declared version may differ.
+    """
     text = f"{type(error).__name__}: {error}".removesuffix(": ")[:_ERROR_CHARACTERS_MAX]
-    lines = [line for frame, line in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename == file]
-    if lines:
+    lines = [line for frame, line in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename == kind.file]
+    if lines and kind.version == kind.file_hash:
         text += f" (line {lines[-1]})"
     return text.encode(errors="backslashreplace").decode()

@@ -3,7 +3,7 @@
 import inspect
 import re
 import traceback
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Iterable, MutableMapping
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
@@ -19,6 +19,7 @@ State = MutableMapping[str, Any]
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,29}")
 """Pattern for type and method names.  One of each must fit into the 64 characters of an operation's method name."""
+_VERSION_MAX: Final = 32_767
 
 
 class MethodError(QunfsError):
@@ -58,8 +59,12 @@ class ObjectType:
     Create it at the top level of a source file.  Each replica gets a copy of that file.
     """
 
-    def __init__(self, name: str) -> None:
-        """Declare a type.  Raise LocalError if the name is not a short identifier, or if called from ``__main__``."""
+    def __init__(self, name: str, *, version: int | None = None, also: Iterable[int] = ()) -> None:
+        """Declare a type.  Replicas serve callers with the same ``version``, or without one, with the same file.
+
+        They also serve the callers of the versions and hashes in ``also``.  Raise LocalError if the name is not a short
+        identifier, if a version is invalid, or if called from ``__main__``.
+        """
         self.name: Final = _checked(name)
         self.methods: dict[str, UserDefinedMethod[..., Any]] = {}
         frame = inspect.currentframe()
@@ -70,11 +75,14 @@ class ObjectType:
             raise LocalError(f"type {name}: replicas run the file that defines it; move it to a module and import that")
         self.file: Final[str] = module["__file__"]
         self.source: Final = read_small(Path(self.file))
-        self.version: Final = int.from_bytes(blake2b(self.source, digest_size=4).digest()) | PROTOCOL_END
-        """The version of all methods: a hash of the source file.
-
-        A replica with a different file does not know this version, so it cannot run different code for a call.
-        """
+        self.file_hash: Final = int.from_bytes(blake2b(self.source, digest_size=4).digest()) | PROTOCOL_END
+        self.version: Final = self.file_hash if version is None else _encoded(version)
+        """The version that calls carry: the declared one, encoded, or else the hash of the source file."""
+        self.served: Final = {
+            self.file_hash if version is None else version: self.version,
+            **{other: other if _is_hash(other) else _encoded(other) for other in also},
+        }
+        """Map from each version that replicas serve, as a user writes it, to the number that calls carry."""
 
     def query[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
         """Declare a method that only reads the state, which is its first argument.  Use this as a decorator."""
@@ -95,6 +103,17 @@ class ObjectType:
             raise LocalError(f"{method} is async, but replicas run methods synchronously: use a plain def")
         self.methods[method.name] = method
         return method
+
+
+def _is_hash(version: object) -> bool:
+    return isinstance(version, int) and 0 < version < 1 << 32 and bool(version & PROTOCOL_END)
+
+
+def _encoded(version: int) -> int:
+    """Return the number that calls carry for a declared version.  It is neither a protocol's number nor a hash."""
+    if type(version) is not int or not 0 < version <= _VERSION_MAX:
+        raise LocalError(f"{version!r} is no version: use 1 to {_VERSION_MAX:,}, or in also a hash from qunfs status")
+    return version * 2 * PROTOCOL_END
 
 
 def _checked(name: str) -> str:
