@@ -13,16 +13,13 @@ import pytest
 from tests.compat.rolling import releases
 from tests.support.private_network import GUIDES
 from tests.support.programs import eventually, needs
+from tests.system.operations.guide_examples import examples, exits_in, is_as_shown
 from tests.system.operations.hosts import Hosts
 
 pytestmark = [pytest.mark.long, needs("git", "curl", "rsync", "mkfs.ext4", "setfacl")]
 
 DIR = "/srv/qunfs"
 DISK = "/mnt/disk"
-EXAMPLE = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
-"""Matches the host, the command with its further lines, and the output."""
-VARYING = re.compile(r'\d (bytes|[kMGT]i?B)|filesystem="\w+"|time-out|unreachable')
-"""Matches what varies besides figures: their units, the cluster's identity, and how a lost host is noticed."""
 WORKLOAD = """
 [Unit]
 RequiresMountsFor=/mnt/qunfs
@@ -32,24 +29,17 @@ KillMode=mixed
 [Install]
 WantedBy=multi-user.target
 """
-SET_UP_FROM_BUNDLE = (
-    f"useradd --system qunfs; mkdir -p {DIR}; tar -xC {DIR}; chown -R qunfs: {DIR}; "
+SET_UP_UNITS = (
+    f"useradd --system qunfs; chown -R qunfs: {DIR}; "
     f"qunfs deploy systemd {DIR} -o /etc/systemd/system; systemctl enable --now"
 )
+SET_UP_FROM_BUNDLE = f"mkdir -p {DIR}; tar -xC {DIR}; {SET_UP_UNITS}"
 
 
 def block_with(page: str, words: str) -> str:
     """Return the first block of shell commands in a guide that contains these words."""
     blocks = re.findall(r"```sh\n(.*?)```", (GUIDES / page).read_text(), re.DOTALL)
     return textwrap.dedent(next(block for block in blocks if words in block)).replace("DIR", DIR)
-
-
-def words_in(output: str) -> set[str]:
-    return set(re.findall(r"[a-zA-Z]+|[^\x00-\x7f]", VARYING.sub("", output)))
-
-
-def exits_in(output: str) -> list[str]:
-    return re.findall(r"^exit \d+$", output, re.MULTILINE)
 
 
 class Drill:
@@ -63,24 +53,28 @@ class Drill:
 
     def follow(self, page: str, heading: str | None = None) -> str:
         """Type the examples in a guide or one of its sections, and return their output."""
-        section = (GUIDES / page).read_text()
-        if heading is not None:
-            section = section.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-        examples = EXAMPLE.findall(section)
-        assert examples
-        return "".join(self._type(host, command.replace("\n> ", "\n"), shown) for host, command, shown in examples)
+        return "".join(self._type(*example) for example in examples(page, heading))
 
     def _type(self, host: str, command: str, shown: str) -> str:
-        def is_as_shown(output: str) -> bool:
-            return exits_in(output) == exits_in(shown) and words_in(shown) <= words_in(output)
-
         if command.startswith(("qunfs status", "curl")):  # servers take a moment to meet
             return eventually(
-                lambda: self.hosts.attempt(host, command), lambda done: not done.returncode and is_as_shown(done.stdout)
+                lambda: self.hosts.attempt(host, command),
+                lambda done: not done.returncode and is_as_shown(done.stdout, shown),
             ).stdout
+        if command == f"ssh server6 qunfs up {DIR}\n":  # The guide says to start the unit in its place.
+            command = f"ssh server6 '{SET_UP_UNITS} qunfs-server@3'"
         output = self.hosts.run(host, command)
-        assert is_as_shown(output), f"the page is out of date:\n{command}{output}"
+        assert is_as_shown(output, shown), f"the page is out of date:\n{command}{output}"
         return output
+
+    def deploy_with_bundles(self) -> None:
+        """Set up six servers with the previous release, which cannot accept a bundle."""
+        self.admin(f"qunfs init {DIR} --contents replicated --servers $(seq -s, -f 10.0.0.%g:9000 10 15)")
+        for server in range(6):
+            start = f"{SET_UP_FROM_BUNDLE} qunfs-server@{server}"
+            self.admin(f"qunfs bundle {DIR} --server {server} -o - | ssh server{server} '{start}'")
+        self.hosts.await_check("admin", DIR, 0)
+        self.admin(f"rm -r {DIR}/servers")
 
     def link_mount_programs(self) -> None:
         self.admin(block_with("mounting.md", "ln -sf").splitlines()[0].removeprefix("sudo "))
@@ -154,8 +148,11 @@ class Drill:
         self.distribute()
 
     def distribute(self) -> None:
-        for host in sorted(self.units.keys() - {"admin"}):
-            self.admin(f"ssh {host} qunfs accept {DIR} - --yes <{DIR}/cluster.toml")
+        """Have each server's operator accept what ``admin`` has proposed."""
+        sha256 = self.admin(f"sha256sum {DIR}/cluster.toml").split()[0]
+        for host, servers in self.units.items():
+            if servers and host != "admin":
+                self.hosts.run(host, f"qunfs accept {DIR} --hash {sha256} --yes")
 
     def copy_cluster_file(self, host: str, then: str = "true") -> None:
         self.admin(f"ssh {host} 'cat >{DIR}/cluster.toml && {then}' <{DIR}/cluster.toml")
@@ -328,7 +325,7 @@ def test_on_one_host(drill: Drill) -> None:
 
 def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     hosts.boot({f"server{server}": f"10.0.0.1{server}" for server in range(6)}, "old", with_disks=True)
-    drill.follow("deploying.md", "Bundles")
+    drill.deploy_with_bundles()
     drill.follow("deploying.md", "The first client")
     drill.units = {f"server{server}": [server] for server in range(6)}
     for host, (server,) in drill.units.items():
@@ -403,8 +400,13 @@ def test_with_cards(hosts: Hosts) -> None:
     drill.units = {f"server{server}": [server] for server in range(6)}
     drill.verify()
 
-    drill.follow("operations.md", "Replacing a server's machine")
+    drill.follow("operations.md", "Trusting an admin in advance")
+    drill.admin(f"qunfs client add {DIR} carol --squash root")
+    for host in drill.units:  # Their units let the replicas install it.
+        drill.admin(f"ssh {host} cat {DIR}/cluster.toml | cmp - {DIR}/cluster.toml")
+
     hosts.run("server3", "systemctl disable --now qunfs-server@3")
+    drill.follow("operations.md", "Replacing a server's machine")
     drill.units["server6"] = drill.units.pop("server3")
     drill.verify()
 

@@ -133,7 +133,7 @@ def test_programs_work_through_all_maintenance(sites):
     def set_up(machine):
         option = f"--server {machine[1:]}" if machine in SERVERS else f"--client {machine}"
         start = f"qunfs up {C}" if machine in SERVERS else f"mkdir /mnt/m; qunfs mount {C} /mnt/m"
-        run("desk", f"qunfs bundle {C} {option} -o - | ssh {machine} 'mkdir {C}; tar -xC {C}; {start}'")
+        run("desk", f"qunfs bundle {C} {option} -o - | ssh {machine} 'qunfs accept {C} - --yes; {start}'")
 
     def accept(machine):
         run("desk", f"ssh {machine} qunfs accept {C} - --yes <{C}/cluster.toml >/dev/null")
@@ -157,7 +157,10 @@ def test_programs_work_through_all_maintenance(sites):
 
         steps = run("desk", f"qunfs resize {C} --servers {addresses(9200)}", EXIT_WAITING)
         on_each(re.findall(r": (qunfs bundle .*)", steps.replace("REMOTE_DIR", C)), partial(run, "desk"))
-        on_each([*SERVERS, *MOUNTS], accept)
+        on_each(SERVERS, accept)
+        begun = run("desk", f"sha256sum {C}/cluster.toml")
+        for machine in MOUNTS:  # They take the file from the servers.
+            eventually(partial(sites.run, machine, f"sha256sum {C}/cluster.toml"), begun.__eq__)
         run("desk", f"qunfs resize {C}")
         users.await_progress()
 
