@@ -31,7 +31,8 @@ def start_cluster(
 ) -> None:
     """Start this machine's replicas that are not running, and return when they listen.  They outlive the program.
 
-    From now on they serve ``types``, in addition to the types installed earlier.  Raise LocalError on failure.
+    From now on they serve ``types``, in addition to the types installed earlier.  Those that run already load them, one
+    at a time.  Raise LocalError on failure.
     """
     kinds = list(types)
     if durability not in ("sync", "async"):
@@ -42,7 +43,7 @@ def start_cluster(
     require_spoken(loaded.protocol, str(loaded.directory))
     here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
-    install(loaded, here, running, kinds)
+    install(loaded, here, kinds)
     for server in start(loaded, missing, ["--durability", durability], lambda _: None):
         log.warning("%s", has_lost_data(loaded.directory, server))
     if loaded.replicates_contents:

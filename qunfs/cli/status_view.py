@@ -35,7 +35,7 @@ from qunfs.admin.health.view import ClusterView, ResizeStage
 from qunfs.admin.mounts import unsent_updates
 from qunfs.admin.scan_reports import abandoned_record_objects, abandoning, abandoning_lines
 from qunfs.admin.upgrade import RunningReleases
-from qunfs.base.formatting import counted, in_words, plain, size
+from qunfs.base.formatting import counted, in_words, named, plain, size
 from qunfs.base.steps import Do, Step, actions_of, note
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.contents_status import ContentsStatus
@@ -57,6 +57,7 @@ from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.maintenance.scan.data_loss import FileWithDataLoss
 from qunfs.protocol.model.evidence import SuspicionReason
+from qunfs.protocol.model.protocol_numbers import PROTOCOL_END
 from qunfs.protocol.model.quorum import mask_of
 
 _UNWRAPPED: Final = (
@@ -211,6 +212,7 @@ def _print_text(report: _Report, verbose: bool) -> None:
     view = report.view
     _print_problems(view, report.problems if verbose else causes(view))
     _print_warnings(report, verbose)
+    _print_types(view.status)
     print()
     if verbose:
         _print_table(view.rows)
@@ -241,6 +243,16 @@ def _print_warnings(report: _Report, verbose: bool) -> None:
             print_line(as_typed(text))
     for text in abandoning_lines(view.cluster, report.abandoned_records, view.steps_text):
         print_line(as_typed(text))
+
+
+def _print_types(status: ClusterStatus) -> None:
+    """Print each loaded file of a user-defined type, with the servers that run it."""
+    loaded = {server: replica.type_files for server, replica in status.replicas.items()}
+    for file in sorted({file for files in loaded.values() for file in files}):
+        name, versions, sha256 = file
+        served = ", ".join(hex(version) if version & PROTOCOL_END else str(version) for version in versions)
+        servers = named("server", sorted(server for server, files in loaded.items() if file in files))
+        print_wrapped(plain(f"type {name}, version {served} (SHA-256 {sha256[:12]}): {servers}"))
 
 
 def _is_stopped(view: ClusterView) -> bool:

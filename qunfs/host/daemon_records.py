@@ -69,6 +69,10 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How often it was told to reload that file.  This tells the answer to a reload from the previous one."""
     refused: str | None = None
     """The reason for which it rejected the file that it last read."""
+    type_reads: Natural | None = None
+    """How often a replica was told to load its user-defined types, or None if it takes no such order."""
+    types_refused: str | None = None
+    """The reason for which it kept its old code the last time."""
     files_gone: bool = False
     """True while a replica's data exists only in its open files."""
 

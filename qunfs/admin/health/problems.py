@@ -345,7 +345,7 @@ def _type_problems(view: ClusterView) -> Iterator[Problem]:
     """Yield the user-defined types of which no quorum has one version, and the replicas that lack a quorum's."""
     for name, versions in replicas.usable_types(view.predecessors or view.status):
         if not versions:
-            yield Problem(Code.TYPES_DIFFER, None, f"type {name}: no quorum has the same version")
+            yield Problem(Code.TYPES_DIFFER, None, f"type {name}: no quorum has the same file")
         for server, replica in view.status.replicas.items():
             if versions and not any(replica.has_type(name, version) for version in versions):
                 yield _about_replica(Code.TYPE_MISSING, server, f"lacks the others' version of the type {name}")

@@ -205,6 +205,8 @@ class ClusterStatus:
         if replica and replica.clock_ahead_s is not None:
             row["clock_ahead_s"] = replica.clock_ahead_s
         row |= {"server": server, "address": format_address(address.host, address.port), "pid": pid or None}
+        if replica:
+            row["type_files"] = [{"name": n, "versions": v, "sha256": sha} for n, v, sha in replica.type_files]
         if replica is None and server in self.why:
             row["reason"] = self.why[server]
         row["round_trip_s"] = self.round_trips_s.get(server)
@@ -435,7 +437,7 @@ def _may_use_only_registers(status: ClusterStatus, client: int, missed: Sequence
 def usable_types(status: ClusterStatus) -> Iterator[tuple[str, list[int | None]]]:
     """Yield each user-defined type that b+1 replicas report, with its versions that a quorum has.
 
-    Silent replicas may have any version.  A replica whose file has changed has none, since it is about to restart.
+    Silent replicas may have any version.  A replica whose file has changed has none, since it is about to load it.
     """
     for name in sorted({name for one in status.replicas.values() for name in one.types}):
         versions = {server: one.types[name] for server, one in status.replicas.items() if name in one.types}

@@ -1,7 +1,7 @@
 """Install and load the source files of user-defined types, ``DIR/servers/I/types/NAME.py``.
 
-A replica executes these files when it starts.  They are among the server's private files, so only a user who could read
-its keys can give it code.  Neither cluster.toml nor a message can make it load a file.
+A replica executes these files when it starts, and on its operator's signal.  They are among the server's private files,
+so only a user who could read its keys can give it code.  Neither cluster.toml nor a message can make it load a file.
 """
 
 import os
@@ -9,6 +9,7 @@ import stat
 import subprocess
 import sys
 from collections.abc import Sequence
+from hashlib import sha256
 from pathlib import Path
 from types import ModuleType
 
@@ -19,25 +20,30 @@ from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import creating, read_small, replacing, sync_directory
 from qunfs.base.trees import scratch_directory
 from qunfs.cluster import Cluster
+from qunfs.host import processes, reloading
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.methods import Registry, TypeFile
 
 
 def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]:
-    """Register the methods of the types installed for a server, and return the types' names.
+    """Replace a registry's user-defined types with those installed for a server, and return their names.
 
-    Raise LocalError if a file cannot be used.
+    Raise LocalError, and change nothing, if a file cannot be used.
     """
-    files = sorted(path for path in cluster.types_directory(server).iterdir() if path.suffix == ".py")
+    folder = cluster.types_directory(server)
+    files = sorted(path for path in folder.iterdir() if path.suffix == ".py") if lookups.exists(folder) else []
+    loaded = Registry()
     for file in files:
         _require_private(cluster, file)
         try:
             kind = _load(file)
         except LocalError as error:
             raise LocalError(f"{file}: {error}; fix or remove that file") from error
-        registry.own_types[kind.name] = kind.version, kind.source
+        digest = sha256(kind.source).hexdigest()
+        loaded.own_types[kind.name] = TypeFile(kind.source, kind.file_hash, digest, list(kind.served))
         for method in kind.methods.values():
-            register(registry, method)
+            register(loaded, method)
+    registry.use_own_types(loaded)
     return [file.stem for file in files]
 
 
@@ -70,24 +76,28 @@ def _load(file: Path) -> ObjectType:
     raise LocalError(f"it has no ObjectType({file.stem!r}) at its top level")
 
 
-def install(cluster: Cluster, servers: Sequence[int], running: Sequence[int], types: Sequence[ObjectType]) -> None:
-    """Copy the source files of ``types`` into the directories of ``servers``.
+def install(cluster: Cluster, servers: Sequence[int], types: Sequence[ObjectType]) -> None:
+    """Copy the source files of ``types`` into the directories of ``servers``, and have those that run load them.
 
-    Raise LocalError, before anything is changed, if a file cannot be loaded or if a server in ``running`` lacks this
-    version of it.
+    One server changes at a time.  Raise LocalError before anything is changed if a file cannot be loaded, and at the
+    first server that keeps its old code.
     """
     if len({kind.name for kind in types}) < len(set(types)):
         raise LocalError("two types have the same name: rename one")
     missing = [(server, kind) for server in servers for kind in types if not _has(cluster, server, kind)]
     for server, kind in missing:
-        if server in running:
-            raise LocalError(f"server {server} runs without this version of type {kind.name}: stop the cluster first")
+        replica = processes.replica(cluster, server)
+        if replica.state.is_listening and replica.record.type_reads is None:
+            raise LocalError(f"server {server} runs a release that cannot load type {kind.name} now: stop it first")
         if cluster.server_directory(server).stat().st_uid != os.geteuid():
             raise LocalError(f"{cluster.server_directory(server)} belongs to another user: install types as that user")
     for kind in dict.fromkeys(kind for _, kind in missing):
         _check_loadable(kind)
-    for server, kind in missing:
-        _write(_file_of(cluster, server, kind), kind.source)
+    for server in servers if types else ():
+        for kind in types:
+            if (server, kind) in missing:
+                _write(_file_of(cluster, server, kind), kind.source)
+        reloading.reload_types(cluster, server)  # Even an unchanged file may not be loaded yet.
 
 
 def _file_of(cluster: Cluster, server: int, kind: ObjectType) -> Path:

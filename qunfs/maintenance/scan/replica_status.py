@@ -112,7 +112,12 @@ class ReplicaStatus:
         """Numbers of the clients that have connected with an older cluster.toml than the replica's."""
         versions = dict(valid_items(tuple[str, int], report.get("type_versions")))
         self.types = {name: versions.get(name) for name in str(self.values.get("types", ""))[:_TYPES_MAX].split()}
-        """The version of each user-defined type: 0 if its file has changed since the start, and None if unknown."""
+        """The hash of each user-defined type's file: 0 if that has changed since it was loaded, and None if unknown.
+
+        Health depends on this, and not on declared versions: replicas with different code may refuse the same updates.
+        """
+        self.type_files = valid_items(tuple[str, tuple[int, ...], str], report.get("type_files"))
+        """The name, the served versions and the SHA-256 of each type that the replica has loaded."""
         unreached = valid_items(tuple[int, str], report.get("unreached"))
         self.unreached = {server: why[:_TEXT_MAX] for server, why in unreached}
         """Map from each server that the replica cannot reach to the reason."""

@@ -14,7 +14,7 @@ not import them.
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
@@ -109,6 +109,16 @@ class Method:
     """
 
 
+class TypeFile(NamedTuple):
+    """The source file of a user-defined type, as a replica has loaded it."""
+
+    source: bytes
+    file_hash: int
+    sha256: str
+    versions: list[int]
+    """The versions that it serves, as a user writes them, beginning with its own."""
+
+
 def _void(_views: Mapping[int, ObjectView], _context: Context) -> bytes:
     return VOID_ANSWER
 
@@ -149,8 +159,8 @@ class Registry:
         """Function that returns the volume in which this version of an object lies, or 0."""
         self.awaited_row: Callable[[ObjectView, int, bytes], bytes] | None = None
         """Function that returns the key of the row that a client's Watch for a name waits for, or ``b""``."""
-        self.own_types: Final[dict[str, tuple[int, bytes]]] = {}
-        """Map from the name of each user-defined type to its version and its source text."""
+        self.own_types: dict[str, TypeFile] = {}
+        """Map from the name of each user-defined type to its file.  Only their methods have a slash in the name."""
         for name in (VOID, GROUP, CHAIN):  # For GROUP and CHAIN the members run, and this body never does.
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
@@ -168,6 +178,12 @@ class Registry:
         other.volume_of = self.volume_of
         other.awaited_row = self.awaited_row
         return other
+
+    def use_own_types(self, other: Registry) -> None:
+        """Replace all user-defined types and their methods with those of another registry."""
+        built_in = {key: method for key, method in self._methods.items() if "/" not in method.name}
+        self._methods = other._methods | built_in
+        self.own_types = other.own_types
 
     def register(self, method: Method) -> None:
         """Add a method for its own protocol and all later ones.  Raises LocalError if name and version are taken.

@@ -84,7 +84,7 @@ def site_with_files(level, *types):
     run_here("init", "c", *level, "--clients", 2, "--contents", "replicated", "--times", "gc_every=off,scrub_every=off")
     with ExitStack() as stack:
         site = Site(stack)
-        install(site.made, range(site.made.n), [], types)
+        install(site.made, range(site.made.n), types)
         stack.enter_context(started(site.made, range(site.made.n)))
         stack.callback(run_here, "down", site.directory, "--yes")
         site.house.do(write_files)
@@ -132,7 +132,7 @@ def take_a_step(site, laptop):
         laptop.mend()
     elif codes & {"TYPE_MISSING", "TYPES_DIFFER"} and lacking:
         processes.stop(made, lacking[:1])
-        install(made, lacking[:1], [], [shelf])
+        install(made, lacking[:1], [shelf])
         start(made, lacking[0])
     else:
         return site.take_a_step()
