@@ -1,5 +1,6 @@
 """The client for Python programs, which runs NFSv3 procedures and the methods of user-defined types."""
 
+import re
 import secrets
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -207,7 +208,7 @@ class Client:
         async def ask(server: int) -> None:
             reply = await self._core.ask(server, Query((QueryItem(objects, (b"",), wire),)), _ANSWER_S)
             if isinstance(reply, QueryReply) and reply.results and reply.results[0].code is Code.OK:
-                versions[reply.results[0].lts][reply.results[0].answer] |= 1 << server
+                versions[reply.results[0].lts][_without_line(reply.results[0].answer)] |= 1 << server
 
         async with trio.open_nursery() as nursery:
             for server in set(range(cluster.n)).difference(self._core.unreached()):
@@ -221,10 +222,18 @@ class Client:
         return False
 
 
+def _without_line(answer: bytes) -> bytes:
+    """Return an answer without its error's line number, which differs while a type changes from hash to version."""
+    with suppress(Exception):  # A liar may send anything.
+        outcome = CallOutcome(*unpacked(answer))
+        return pack(outcome._replace(error=re.sub(r" \(line \d+\)$", "", outcome.error)))
+    return answer
+
+
 def _unknown(method: UserDefinedMethod[..., Any]) -> UnknownMethod:
     return UnknownMethod(
         f"replicas do not have the version of {method} that is in {method.of.file}: "
-        "stop the cluster, and give the type to start_cluster on each machine"
+        "give the type to start_cluster on each machine"
     )
 
 
