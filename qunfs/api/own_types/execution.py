@@ -82,6 +82,8 @@ A client resends a request that gets no quick reply, and running every copy woul
 def register(registry: Registry, method: UserDefinedMethod[..., Any]) -> None:
     """Register a user-defined method as a dry-run query and, if it changes state, as the update that applies it."""
     for version in method.of.served.values():
+        if registry.find(method.trial, version) is not None:  # A client may call through several versions of a file.
+            continue
         registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
         if method.is_update:
             body = partial(_commit, method)
