@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from qunfs.base import lookups
+from qunfs.base.formatting import counted
 from qunfs.base.paths import absolute, sync_directory
 from qunfs.cluster import bundling, cards, config_diff, fork_check, keys
 from qunfs.cluster.config_updates import installing_cards
@@ -17,10 +18,12 @@ from qunfs.cluster.file import load, parse, read
 from qunfs.cluster.history import follows, is_altered, link_of
 from qunfs.cluster.key_files import holds_keys
 from qunfs.cluster.model import FILE_NAME, Cluster
+from qunfs.cluster.public_keys import require_distinct
 from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 _REMEDY = "ask the sender for the right file"
+_KEYS_SHOWN = 10
 
 
 @dataclass(frozen=True)
@@ -41,8 +44,6 @@ def review(directory: Path, content: bytes, source: Path, private: Mapping[str, 
 
     If ``source`` is a bundle, ``content`` is its cluster.toml and ``private`` has its other files.
     """
-    from qunfs.cluster.public_keys import require_distinct
-
     new = replace(parse(source, content), directory=absolute(directory))
     if is_altered(new):
         raise LocalError(f"{source}: was cut short, or edited without incrementing its version; {_REMEDY}")
@@ -67,7 +68,11 @@ def review(directory: Path, content: bytes, source: Path, private: Mapping[str, 
             lines += [f"  {change}" for change in changes or ["changes no setting"]]
     if current:
         lines += _stopped_servers(current[0], roles)
-    return Review(content, source, new, earlier, [*lines, *roles.values(), *new.times.warnings()], private)
+    lines += [*roles.values(), *new.times.warnings()]
+    if keys_ignored := new.ignored_keys:  # The last line, next to the question.
+        shown = ", ".join(keys_ignored[:_KEYS_SHOWN])
+        lines.append(f"warning: a later release may obey {counted(len(keys_ignored), 'ignored key')}, such as {shown}")
+    return Review(content, source, new, earlier, lines, private)
 
 
 def _stopped_servers(old: Cluster, remaining_labels: Container[str]) -> list[str]:

@@ -168,6 +168,16 @@ class Client:
         """True if the client may act as root outside any volume, and so can read every file."""
         return admission.may_act_for_root(self.granted)
 
+    def exceeds(self, other: Client) -> bool:
+        """Return whether this client's rights, squash or ids are wider in any way than the other's."""
+        squashes = ("all", "root", "none")
+        ranges = ((self.uids, other.uids), (self.gids, other.gids))
+        return (
+            (self.rights, other.rights) == ("rw", "ro")
+            or squashes.index(self.squash) > squashes.index(other.squash)
+            or any(own[0] < others[0] or own[1] > others[1] for own, others in ranges)
+        )
+
 
 def is_upkeep_client(client: Client) -> bool:
     """Return whether a client is an admin client: one that may write as root, and so could remove every file anyway."""
@@ -257,6 +267,8 @@ class Cluster:
     """Version of cluster.toml in which an operator last accepted that all replicas had lost their data, or 0."""
     loads_objects: bool = False
     """True while ``qunfs load`` may give states to the objects of user-defined types."""
+    ignored_keys: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    """The keys in cluster.toml that have no effect, each with its place."""
 
     def with_set(self, number: int) -> Cluster:
         """Return the cluster with the old or new server set of a resize selected.  Any other number is ignored."""

@@ -1,7 +1,7 @@
 """Create the certificates of cards, and check public keys that come from other people.
 
 OpenSSL looks up trusted certificates by name, so one with another server's name makes that server unreachable.  A
-card's certificate is therefore named after its key.  Import this module late, because its imports are slow.
+card's certificate is therefore named after its key.  Its imports are slow, so short commands import it late.
 """
 
 import hashlib

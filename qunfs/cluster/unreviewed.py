@@ -160,24 +160,13 @@ def _client_kinds(rule: str, was: Client | None, now: Client | None) -> set[str]
     if was is None:
         return {REVIEW if rule == REVIEW else "grant"}
     if rule == "rights":
-        return {kind for kind, more, less in (("grant", now, was), ("revoke", was, now)) if _exceeds(more, less)}
+        return {kind for kind, more, less in (("grant", now, was), ("revoke", was, now)) if more.exceeds(less)}
     return {rule if rule in KINDS else REVIEW}
 
 
 def _may_be_root(client: Client) -> bool:
     """Return whether a client may use uid 0 outside a volume.  Even without gid 0, that passes permission checks."""
     return client.squash == "none" and client.uids[0] == 0 and not client.volume
-
-
-def _exceeds(one: Client, other: Client) -> bool:
-    """Return whether a client may do anything that the other may not."""
-    squashes = ("all", "root", "none")
-    ranges = ((one.uids, other.uids), (one.gids, other.gids))
-    return (
-        (one.rights, other.rights) == ("rw", "ro")
-        or squashes.index(one.squash) > squashes.index(other.squash)
-        or any(own[0] < others[0] or own[1] > others[1] for own, others in ranges)
-    )
 
 
 def _continues_history(old: Cluster, new: Cluster) -> bool:

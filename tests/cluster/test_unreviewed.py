@@ -16,6 +16,7 @@ from qunfs.cluster import (
     Genesis,
     Server,
     Times,
+    accepting,
     config_diff,
     config_updates,
     create,
@@ -141,7 +142,7 @@ def test_every_field_has_its_kind(original: Cluster) -> None:
     assert kinds_of(older, after(older, protocol=old.protocol)) == {REVIEW}
 
     tested_apart = {"quorums", "servers", "clients", "times", "protocol", "resize", "version", "history"}
-    others = {"retired_index", "directory", "stamp", "content"}
+    others = {"retired_index", "directory", "stamp", "content", "ignored_keys"}
     assert {*of_cluster, *tested_apart, *others} == {field.name for field in dataclasses.fields(Cluster)}
 
 
@@ -288,6 +289,17 @@ def test_unknown_keys_do_not_flood_the_log(old: Cluster, caplog: pytest.LogCaptu
 def test_any_failure_of_a_parser_makes_it_wait(old: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unreviewed, "_settings", Mock(side_effect=RecursionError))
     assert not installs(old, after(old, snapshots=HOURLY))
+
+
+@pytest.mark.parametrize("place", ["format =", "uid =", "port =", 'name = "ann"'])
+def test_review_ends_with_the_ignored_keys(old: Cluster, place: str) -> None:
+    def last_line(keys: str) -> str:
+        text = text_of(after(old)).replace(f"\n{place}", f"\n{keys}{place}", 1)
+        return accepting.review(old.directory, text.encode(), Path("new")).lines[-1]
+
+    assert "future" in last_line("future = 1\n")
+    assert "\x1b" not in last_line('"\\u001b[2J" = 1\n')
+    assert "101" in last_line("".join(f"{'a' * length} = 1\n" for length in range(1, 102)))
 
 
 def test_review_shows_another_order(original: Cluster) -> None:

@@ -1,6 +1,8 @@
 """What a replica does with a proposed cluster.toml, and what ``accept`` then finds.  No process runs."""
 
 import shutil
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -74,6 +76,23 @@ def test_a_stored_slot_and_stored_trust_are_read(tmp_path):
     ((admin, content),) = proposals.stored(stored, 0).items()
     assert unreviewed.install_if_trusted(stored, admin.certificate_der, content)
     assert (admin.name, load(stored.directory).client("guest").squash) == ("ann", "root")
+
+
+def test_a_trusted_proposal_imports_no_code(tmp_path):
+    """After an upgrade on disk, that code would be another release's."""
+    program = """
+import sys
+import qunfs.server.service
+from qunfs.cluster import load, unreviewed
+from qunfs.server import proposals
+stored = load(sys.argv[1])
+((admin, content),) = proposals.stored(stored, 0).items()
+before = set(sys.modules)
+assert unreviewed.install_if_trusted(stored, admin.certificate_der, content)
+print([name for name in sys.modules.keys() - before if name.startswith(("qunfs", "cryptography"))])
+"""
+    folder = shutil.copytree(Path(__file__).with_name("proposals-1"), tmp_path / "c")
+    assert subprocess.check_output([sys.executable, "-c", program, folder], text=True) == "[]\n"
 
 
 def test_only_admin_clients_may_propose(site):

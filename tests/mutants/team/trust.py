@@ -60,7 +60,7 @@ def root_without_its_group_is_granted() -> None:
 @mutant("widening is a grant", RULES, f"{TEST}every_field_has_its_kind")
 def wider_ranges_are_no_grant() -> None:
     """A client gains users unnoticed."""
-    wrap(unreviewed._exceeds, lambda real, one, other: real(changed(one, uids=other.uids), other))
+    wrap(unreviewed.Client.exceeds, lambda real, one, other: real(changed(one, uids=other.uids), other))
 
 
 @mutant("the history only continues", RULES, f"{TEST}versions_and_history_cannot_be_forged")
@@ -91,6 +91,12 @@ def trusted_file_has_any_size() -> None:
 def every_unknown_key_is_reported() -> None:
     """One proposal occupies a replica for a minute."""
     vars(tables)["WARNINGS_MAX"] = None
+
+
+@mutant("a review names ignored keys", "qunfs/cluster/accepting.py", f"{TEST}review_ends_with_the_ignored_keys")
+def review_omits_ignored_keys() -> None:
+    """An operator accepts a setting that takes effect with the next upgrade."""
+    returns(tables.ConfigTable.ignored_keys, [])
 
 
 @mutant("a held lock is reported at once", RULES, f"{TEST}held_lock_is_not_waited_for")
