@@ -1,13 +1,18 @@
 """The checks that a mount makes for a client that may not act for root."""
 
+import errno
 import os
 import random
+from contextlib import closing
 from types import SimpleNamespace
 
+import pyfuse3
 import pytest
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.inodes import Inodes
+from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.callers import CredentialCache, NonRootRequestRunner, to_have
 from qunfs.nfs.id_mapping import IdMapping
@@ -17,6 +22,46 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.permissions import READ
 from qunfs.protocol.model.operation import Credentials
 from tests.support.served_namespace import SERVERS, new_core
+
+HIDDEN_ROOT = SimpleNamespace(uid=0, gid=0, umask=0, pid=0)
+HIDDEN_ANN = SimpleNamespace(uid=5, gid=5, umask=0, pid=0)
+
+
+@pytest.fixture
+def store(tmp_path):
+    with closing(ContentStore(tmp_path)) as made:
+        yield made
+
+
+async def closed_tree():
+    """Return a service that squashes root, and Ann's closed directory, which has the subdirectory sub."""
+    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+    await service.setattr(Credentials(0, 0), ROOT, sattr3(mode=0o777))
+    closed = (await service.mkdir(Credentials(5, 5), ROOT, b"closed", sattr3(mode=0o700))).obj
+    await service.mkdir(Credentials(5, 5), closed, b"sub", sattr3(mode=0o755))
+    service.ids = IdMapping(lambda: (range(1, 1 << 16), range(1, 1 << 16)))
+    return service, closed
+
+
+@pytest.mark.parametrize("lowest", [0, 1])
+async def test_the_kernel_caches_names_only_while_root_is_allowed(autojump_clock, store, lowest):
+    service, _ = await closed_tree()
+    service.ids = IdMapping(lambda: (range(lowest, 1 << 16), range(lowest, 1 << 16)))
+    entry = await assemble(service, store, revalidate=False).lookup(ROOT, b"closed", HIDDEN_ANN)
+    assert (entry.entry_timeout > 0) is (lowest == 0)
+
+
+async def test_root_gets_no_further_than_a_known_subdirectory_but_its_owner_does(autojump_clock, store):
+    service, closed = await closed_tree()
+    mount = assemble(service, store)
+    await mount.lookup(ROOT, b"closed", HIDDEN_ANN)
+    sub = (await mount.lookup(closed, b"sub", HIDDEN_ANN)).st_ino
+    entry = await mount.lookup(closed, b"sub", HIDDEN_ROOT)
+    assert (entry.st_ino, entry.attr_timeout) == (sub, 0)
+    assert (await mount.getattr(sub, HIDDEN_ANN)).st_ino == sub
+    with pytest.raises(pyfuse3.FUSEError) as refused:
+        await mount.getattr(sub, HIDDEN_ROOT)
+    assert refused.value.errno == errno.EACCES
 
 
 def runner_for(uids, service=None):

@@ -6,6 +6,7 @@ from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.cluster import config_updates
 from qunfs.cluster.model import Client
 from qunfs.fuse_client.callers import NonRootRequestRunner
+from qunfs.fuse_client.dentry_cache import DentryTracker
 from qunfs.nfs.id_mapping import IdMapping
 from qunfs.protocol.client import state_machine
 from tests.mutants.mutant import mutant
@@ -47,6 +48,26 @@ def root_of_a_volume_is_squashed() -> None:
 def squashed_root_reads_caches() -> None:
     """Then root gets whatever the mount can answer without the replicas."""
     replace(NonRootRequestRunner.run_squashed, lambda _, body, arguments, context, _needs: body(*arguments, context))
+
+
+@mutant(
+    "no name is cached beside a squashed root",
+    "fuse_client/dentry_cache.py",
+    f"{CHECKS}::test_the_kernel_caches_names_only_while_root_is_allowed",
+)
+def squashed_root_finds_cached_names() -> None:
+    """Then root passes a closed directory by the names that its owner has left in the kernel."""
+    returns(IdMapping.squashes_root, False, inside=DentryTracker.keep)
+
+
+@mutant(
+    "a refused subdirectory stays refused",
+    CALLERS,
+    f"{CHECKS}::test_root_gets_no_further_than_a_known_subdirectory_but_its_owner_does",
+)
+def squashed_root_enters_known_subdirectories() -> None:
+    """Then root reads what lies two levels below a closed directory."""
+    returns(NonRootRequestRunner.refuse_if_barred, None)
 
 
 @mutant(
