@@ -96,9 +96,12 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
             twice.set()
         raise OSError(errno.ENOSPC, "No space left on device")
 
+    async def follow_nothing(*_, **__) -> None:
+        await trio.sleep_forever()
+
     monkeypatch.setattr(mounts, "write_record", full)
     monkeypatch.setattr(client_process, "RECORD_SECONDS", 0.001)
-    monkeypatch.setattr(client_process, "follow_file", lambda *_, **__: trio.sleep_forever())
+    monkeypatch.setattr(client_process, "follow_file", follow_nothing)
     core = SimpleNamespace(
         waiting=lambda: None,
         statistics=lambda: {"operations": len(tried)},
