@@ -110,17 +110,19 @@ def _send(new: Cluster, known: Cluster, keys: TlsIdentity, name: str, servers: s
 def newer_in_use(cluster: Cluster) -> Iterator[tuple[bytes, list[int]]]:
     """Yield each newer cluster.toml that at least one correct replica uses, and the replicas that say they do."""
     keys = keys_here(cluster, None)
-    for sha256, servers in _vouched(status_as(cluster, keys, range(cluster.n))).items():
-        if (content := fetch(cluster, keys, servers, sha256)) is not None:
+    status = status_as(cluster, keys, range(cluster.n))
+    for sha256, servers in newer_files(status).items():
+        if status.is_believed(servers) and (content := fetch(cluster, keys, servers, sha256)) is not None:
             yield content, servers
 
 
-def _vouched(status: ClusterStatus) -> dict[str, list[int]]:
+def newer_files(status: ClusterStatus) -> dict[str, list[int]]:
+    """Map the SHA-256 of each file that is newer than this machine's to the replicas that say they use it."""
     users = defaultdict(list)
     for server, replica in status.replicas.items():
         if replica.file_sha256 and (replica.file_version or 0) > status.cluster.version:
             users[replica.file_sha256].append(server)
-    return {sha256: servers for sha256, servers in users.items() if status.is_believed(servers)}
+    return users
 
 
 def fetch(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], sha256: str) -> bytes | None:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.admin.config_exchange import fetch
+from qunfs.admin.config_exchange import fetch, newer_files
 from qunfs.admin.health.direct_queries import status_as
 from qunfs.admin.health.replicas import ClusterStatus, newest
 from qunfs.base.formatting import quoted
@@ -55,8 +55,7 @@ class ConfigFollower:
         This blocks, and raises LocalError if the client's keys are unusable.
         """
         status = status or self._ask(cluster)
-        votes = {server: (one.file_version, one.file_sha256) for server, one in status.replicas.items()}
-        if winner := elected(status.cluster, votes):
+        if winner := elected(status.cluster, newer_files(status)):
             return self._fetched(status.cluster, *winner) or cluster
         if (version := newest(status)) > max(cluster.version, self._warned_version):
             self._warned_version = version

@@ -7,7 +7,6 @@ could then send every client to other servers.
 """
 
 import os
-from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -20,15 +19,11 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 
 
-def elected(current: Cluster, votes: Mapping[int, tuple[int | None, str | None]]) -> tuple[str, list[int]] | None:
+def elected(current: Cluster, voters: Mapping[str, list[int]]) -> tuple[str, list[int]] | None:
     """Return the SHA-256 of the newer file that a quorum uses, and those servers, or None.
 
-    ``votes`` has the version and the SHA-256 that each server of ``current`` has reported.
+    ``voters`` maps the SHA-256 of each newer file to the servers of ``current`` that report it.
     """
-    voters = defaultdict[str, list[int]](list)
-    for server, (version, sha256) in votes.items():
-        if sha256 is not None and version is not None and version > current.version:
-            voters[sha256].append(server)
     return next((one for one in voters.items() if current.quorums.contains_quorum(mask_of(one[1]))), None)
 
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.config_exchange import newer_files
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.cluster import fork_check, keys
 from qunfs.cluster.adoption import adopt, elected
 from qunfs.cluster.config_updates import add_client
@@ -27,26 +29,33 @@ def laptop(admin, tmp_path):
     return client_machine(admin, tmp_path / "laptop")
 
 
+def winner(cluster, votes):
+    answers = [None] * cluster.n
+    for server, (version, sha256) in votes.items():
+        answers[server] = {"file_version": version, "file_sha256": sha256}
+    return elected(cluster, newer_files(ClusterStatus(cluster, answers)))
+
+
 def votes(*said):
     return dict(enumerate(said))
 
 
 def test_only_a_quorum_elects(admin):
     for count in range(5):
-        assert elected(admin, votes(*[NEW] * count)) is None
-    assert elected(admin, votes((10**9, "lie"), *[NEW] * 5)) == ("new", [1, 2, 3, 4, 5])
+        assert winner(admin, votes(*[NEW] * count)) is None
+    assert winner(admin, votes((10**9, "lie"), *[NEW] * 5)) == ("new", [1, 2, 3, 4, 5])
 
 
 def test_votes_for_two_files_of_one_version_do_not_add_up(admin):
-    assert elected(admin, votes(*[NEW] * 3, *[(2, "fork")] * 3)) is None
+    assert winner(admin, votes(*[NEW] * 3, *[(2, "fork")] * 3)) is None
 
 
 def test_replicas_of_an_older_release_do_not_vote(admin):
-    assert elected(admin, votes(*[(2, None)] * 6)) is None
+    assert winner(admin, votes(*[(2, None)] * 6)) is None
 
 
 def test_a_file_that_is_not_newer_is_not_elected(admin):
-    assert elected(replace(admin, version=2), votes(*[NEW] * 6)) is None
+    assert winner(replace(admin, version=2), votes(*[NEW] * 6)) is None
 
 
 def test_a_client_installs_the_file_and_records_it(admin, laptop):

@@ -1,7 +1,9 @@
 """These mutants break how a client takes cluster.toml from its servers."""
 
 from dataclasses import replace as changed
+from types import SimpleNamespace
 
+from qunfs.admin.config_exchange import newer_files
 from qunfs.admin.config_following import ConfigFollower
 from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.cluster import adoption, fork_check, reload_check
@@ -33,10 +35,16 @@ def votes_name_the_link_of_a_file() -> None:
     wrap(ConfigFollower.latest, latest)
 
 
-@mutant("only a newer file is elected", WHERE, f"{RULE}a_file_that_is_not_newer_is_not_elected")
+@mutant(
+    "only a newer file is elected", "qunfs/admin/config_exchange.py", f"{RULE}a_file_that_is_not_newer_is_not_elected"
+)
 def any_version_is_elected() -> None:
     """A client undoes an admin's unfinished edit, and fetches its own file again and again."""
-    wrap(adoption.elected, lambda real, current, votes: real(changed(current, version=0), votes))
+
+    def from_version_0(real, status):
+        return real(SimpleNamespace(replicas=status.replicas, cluster=changed(status.cluster, version=0)))
+
+    wrap(newer_files, from_version_0)
 
 
 @mutant("votes come from one list of servers", WHERE, f"{FOLLOWER}votes_are_dropped_if_the_servers_have_changed")

@@ -72,7 +72,7 @@ def the_hash_is_not_compared() -> None:
 @mutant("a fetched file needs b+1 users", EXCHANGE, f"{TESTS}a_file_that_only_liars_may_use_is_not_offered")
 def one_server_vouches_for_a_file() -> None:
     """A liar puts its own file before the operator."""
-    returns(ClusterStatus.is_believed, True, inside=config_exchange._vouched)
+    returns(ClusterStatus.is_believed, True, inside=config_exchange.newer_in_use)
 
 
 @mutant(
