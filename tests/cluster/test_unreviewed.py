@@ -22,6 +22,7 @@ from qunfs.cluster import (
     create,
     keys,
     load,
+    resizing,
     unreviewed,
 )
 from qunfs.cluster.file import parse, text_of
@@ -32,6 +33,7 @@ from qunfs.cluster.times import TIME_KEYS
 from qunfs.cluster.unreviewed import KINDS, REVIEW, SETTINGS, STEP_MAX, Trust, install_if_trusted, kinds_of, set_trust
 from qunfs.net.certificates import self_signed
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import threshold
 
 ALWAYS_REVIEWED = {
     "": "format identity b t levels local_sockets contents key_fingerprint reserve_bytes protocol server_set genesis "
@@ -300,6 +302,14 @@ def test_review_ends_with_the_ignored_keys(old: Cluster, place: str) -> None:
     assert "future" in last_line("future = 1\n")
     assert "\x1b" not in last_line('"\\u001b[2J" = 1\n')
     assert "101" in last_line("".join(f"{'a' * length} = 1\n" for length in range(1, 102)))
+
+
+def test_ignored_keys_include_those_of_a_resize(old: Cluster) -> None:
+    begun = resizing.begin(old.directory, threshold(0, 1))
+    assert begun.ignored_keys == ()
+    head, header, tail = text_of(begun).partition("[resize]")
+    tail = tail.replace("\nport =", "\nfuture = 1\nport =", 1)
+    assert len(parse(Path("new"), f"{head}{header}\nfuture = 1{tail}future = 1\n".encode()).ignored_keys) == 3
 
 
 def test_review_shows_another_order(original: Cluster) -> None:
