@@ -3,11 +3,11 @@
 import re
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, overload
 from weakref import WeakValueDictionary
 
 import trio
@@ -15,39 +15,32 @@ import trio
 from qunfs.admin.config_following import follow_file
 from qunfs.admin.health.status_queries import status_through
 from qunfs.api.clusters import as_cluster
-from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
-from qunfs.api.own_types.object_type import MethodError, UserDefinedMethod
-from qunfs.api.own_types.values import encoded, packed, unpacked
+from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, ids_of, register
+from qunfs.api.own_types.invocation import Invocation
+from qunfs.api.own_types.object_type import MethodError, State, UserDefinedMethod
+from qunfs.api.own_types.values import packed, unpacked
 from qunfs.client.driver.client import QuClient, open_client
+from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.remote_syncs import RemoteSyncs
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
-from qunfs.objects.own_type_ids import OWN_TYPE, id_of
+from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import (
-    KeysRefused,
     LocalError,
     OperationRefused,
     OutcomeUnknown,
-    UnknownMethod,
-    Unrepairable,
-    WrongType,
 )
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.operation import Code, Credentials, Operation
-from qunfs.protocol.model.packing import pack
 
 _CHECK_S: Final = 0.25
 """Interval between checks for slow calls, and the time after which a call is first checked for disagreeing replicas."""
 _ANSWER_S: Final = 2.0
 """How long the check for disagreement waits for each replica's answer."""
-_NOT_DETERMINISTIC: Final = (
-    "it is not deterministic: on the same state it gives different results or changes; "
-    "use no clock, randomness, global variable or order of a set, and stay well below a second"
-)
 
 
 class _UpdateInDoubt(OutcomeUnknown, OperationRefused):
@@ -95,92 +88,59 @@ class Client:
         self.root: Final = self.nfs.root
         """The handle at which paths start: ``ROOT``, or the top of the volume to which this client is confined."""
 
-    async def call[**P, R](self, method: UserDefinedMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a query or an update on the object of this name, and return its result.  Wait until a quorum replies.
+    @overload
+    async def call[**P, R](
+        self, method: UserDefinedMethod[P, R, State], name: str, /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def call[**P, R](
+        self,
+        method: UserDefinedMethod[P, R, Sequence[State]],
+        name: Sequence[str],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> R: ...
+    async def call(
+        self, method: UserDefinedMethod[..., Any], name: str | Sequence[str], /, *args: Any, **kwargs: Any
+    ) -> Any:
+        """Run a method on the object of this name, or a transaction on those of a list, and return its result.
 
-        Raise MethodError, OutcomeUnknown or OperationRefused if the call fails, and TypeError or ValueError for
-        arguments that cannot be sent.
+        Wait until a quorum replies.  Raise MethodError, OutcomeUnknown or OperationRefused if the call fails, and
+        TypeError or ValueError for arguments that cannot be sent.
         """
         if not isinstance(method, UserDefinedMethod):
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
         if self._core.volume:
             raise OperationRefused("a client that is confined to a volume cannot use own types: connect as another")
-        encoded(name, "the name of an object")
+        ids = ids_of(method, name)
         arguments = packed([list(args), kwargs], "the list of arguments")
+        call = CallArgument(name if isinstance(name, str) else tuple(name), arguments, secrets.token_bytes(TOKEN_BYTES))
         if self._registry.find(method.trial, method.of.version) is None:
             register(self._registry, method)
         # Serialize this client's updates of an object, or each would invalidate the others' dry runs.
-        if method.is_update:
-            async with self._locks.setdefault(id_of(method.of.name, name), trio.Lock()):
-                outcome = await self._outcome(method, name, arguments)
-        else:
-            outcome = await self._outcome(method, name, arguments)
-        if outcome.error:
-            raise MethodError(f"{method} of {name!r}: {outcome.error}")
-        result: R = unpacked(outcome.result)
-        return result
+        async with AsyncExitStack() as locks:
+            for obj in sorted(ids) if method.is_update else ():  # One order for all rules out a deadlock.
+                await locks.enter_async_context(self._locks.setdefault(obj, trio.Lock()))
+            invocation = Invocation(self._core, method, call, self._credentials, WALL.now())
+            outcome = await self._watched(invocation)
+        if outcome is None and invocation.may_take_effect:
+            doubt = "may or may not take effect, so query before you retry it"
+            raise _UpdateInDoubt(f"{method} of {name!r} {doubt}: {invocation.obstacle}")
+        if outcome is None or outcome.error:
+            raise MethodError(f"{method} of {name!r}: {outcome.error if outcome else invocation.obstacle}")
+        return unpacked(outcome.result)
 
-    async def _outcome(self, method: UserDefinedMethod[..., Any], name: str, arguments: bytes) -> CallOutcome:
-        """Dry-run a method as a query, then send updates that apply its changes until one finds the expected state.
-
-        A user's method may not be deterministic.  So the update (*commit*) applies only changes that a quorum has
-        agreed on in a dry run (*trial*).  If the method now gives others, because another client has changed the
-        object, the commit's answer is the next trial.
-
-        If the returned outcome has an error, the call has changed nothing.
-        """
-        obj = id_of(method.of.name, name)
-        token = secrets.token_bytes(TOKEN_BYTES)
-
-        def call(called: str, expected: bytes = b"", since: int = 0) -> Call:
-            argument = pack(CallArgument(name, arguments, token, expected, since))
-            return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of.version)
-
-        waiting = _PendingCall(call(method.trial), trio.current_time() + _CHECK_S)
+    async def _watched(self, invocation: Invocation) -> CallOutcome | None:
+        """Run a call.  Return None if it has no outcome, or if :meth:`watch` cancels it."""
+        waiting = _PendingCall(invocation.trial, trio.current_time() + _CHECK_S)
         self._waiting.add(waiting)
-        tried: CallOutcome | None = None
-        why = _NOT_DETERMINISTIC
         try:
             with waiting.scope:
-                outcome = await self._try(method, waiting.trial)
-                while outcome.pending:
-                    tried = outcome
-                    outcome = await self._commit(method, call(method.commit, tried.pending, tried.updates))
-                    if not outcome.result and not outcome.error:  # The commit has taken effect.
-                        return tried
-                    if outcome.is_open:
-                        why = outcome.error
-                        break
-                    if outcome.updates == tried.updates:  # The same state has given another outcome.
-                        break
-                else:
-                    return outcome
+                return await invocation.run()
+            return None
         finally:
             self._waiting.remove(waiting)
-        if tried is None:
-            return CallOutcome(0, why)
-        raise _UpdateInDoubt(f"{method} of {name!r} may or may not take effect, so query before you retry it: {why}")
-
-    async def _try(self, method: UserDefinedMethod[..., Any], trial: Call) -> CallOutcome:
-        try:
-            (answer,) = await self._core.query(trial)
-        except WrongType:
-            raise
-        except OperationRefused as error:
-            raise _unknown(method) from error
-        return CallOutcome(*unpacked(answer.value))
-
-    async def _commit(self, method: UserDefinedMethod[..., Any], commit: Call) -> CallOutcome:
-        try:
-            return CallOutcome(*unpacked(await self._core.update(commit)))
-        except KeysRefused:
-            raise
-        except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their random id.
-            with suppress(OperationRefused, Unrepairable):
-                return await self._commit(method, commit)
-            raise unknown from None
-        except UnknownMethod as error:  # The dry run passed, but an update needs more replicas to know the method.
-            raise _unknown(method) from error
 
     async def watch(self) -> None:
         """Cancel slow calls on which the replicas disagree.  Each call is checked at doubling intervals."""
@@ -200,13 +160,13 @@ class Client:
         method is not deterministic.
         """
         cluster = self._core.cluster
-        objects = (trial.home,)
-        wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
+        ids, types = ids_and_types(trial)
+        wire = Operation(ids, types, trial.method, trial.version, trial.argument, trial.credentials, trial.time).wire
         # For each version of the object, and each answer on it, the bitmap of the servers that gave that answer.
         versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
 
         async def ask(server: int) -> None:
-            reply = await self._core.ask(server, Query((QueryItem(objects, (b"",), wire),)), _ANSWER_S)
+            reply = await self._core.ask(server, Query((QueryItem(ids, (b"",) * len(ids), wire),)), _ANSWER_S)
             if isinstance(reply, QueryReply) and reply.results and reply.results[0].code is Code.OK:
                 versions[reply.results[0].lts][_without_line(reply.results[0].answer)] |= 1 << server
 
@@ -226,15 +186,8 @@ def _without_line(answer: bytes) -> bytes:
     """Return an answer without its error's line number, which differs while a type changes from hash to version."""
     with suppress(Exception):  # A liar may send anything.
         outcome = CallOutcome(*unpacked(answer))
-        return pack(outcome._replace(error=re.sub(r" \(line \d+\)$", "", outcome.error)))
+        return outcome._replace(error=re.sub(r" \(line \d+\)$", "", outcome.error)).packed()
     return answer
-
-
-def _unknown(method: UserDefinedMethod[..., Any]) -> UnknownMethod:
-    return UnknownMethod(
-        f"replicas do not have the version of {method} that is in {method.of.file}: "
-        "give the type to start_cluster on each machine"
-    )
 
 
 @asynccontextmanager

@@ -18,11 +18,11 @@ EXAMPLES = {block.partition("\n")[0].removeprefix("# "): block for block in BLOC
 
 MISTAKES = """\
 import qunfs
-from bank import add
+from bank import balance, transfer
 
 async def main(client: qunfs.Client) -> None:
-    (await client.call(add, "alice", 1)).upper()  # attr-defined
-    await client.call(add, "alice", "one")  # arg-type
+    (await client.call(balance, "alice")).upper()  # attr-defined
+    await client.call(transfer, ["alice", "bob"], "one")  # call-overload
     await client.nfs.lookup(qunfs.Credentials(0, 0), qunfs.ROOT, "name")  # arg-type
     qunfs.load_cluster("c").m  # attr-defined
     qunfs.conect  # attr-defined

@@ -2,18 +2,22 @@
 
 Each call first runs as a *trial*, a query that stores nothing.  If the trial would change the state, the client then
 sends a *commit*, an update that runs the method again and applies the changes if they are the same.
+
+A transaction is such a call with several objects.  The first one that it names detects its retries.  Fields that only
+transactions and ``caller()`` need are left out of other calls, which earlier releases must still understand.
 """
 
 import time
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
+from qunfs.api.own_types.callers import Caller, calling
 from qunfs.api.own_types.object_type import ObjectType, UserDefinedMethod
 from qunfs.api.own_types.time_limit import TooSlow, limited
-from qunfs.api.own_types.user_object_state import RowState
+from qunfs.api.own_types.user_object_state import Changes, RowState, changes_of
 from qunfs.api.own_types.values import encoded, packed, unpacked
 from qunfs.bounded_dict import BoundedDict
 from qunfs.objects.own_object_loading import is_partly_loaded
@@ -35,12 +39,14 @@ _HEADER_ROW: Final = b"H"
 _SLOW_S: Final = 0.1
 """Run time from which a method's outcome is cached in ``_slow_runs``."""
 _ERROR_CHARACTERS_MAX: Final = 1000
+_OBJECTS_MAX: Final = 8
 
 
 class CallArgument(NamedTuple):
     """The argument with which a user-defined method is sent: first as a dry run (trial), then to apply it (commit)."""
 
-    name: str
+    name: str | tuple[str, ...]
+    """The object's name, or those of a transaction in the caller's order."""
     arguments: bytes
     token: bytes
     """Random id of the call, which is the same in all of its requests."""
@@ -48,19 +54,41 @@ class CallArgument(NamedTuple):
     """In a commit: the digest of the result and changes that the dry run returned as ``pending``."""
     since: int = 0
     """In a commit: the object's update count that the dry run returned as ``updates``."""
+    is_private: bool = False
+    """In a commit: True to store the token together with its sender.
+
+    Otherwise a client that learns it from a lying replica can use it first, so that this call passes for a retry.
+    """
+
+    def packed(self) -> bytes:
+        """Serialize the argument."""
+        return pack(self if self.is_private else self[:-1])
 
 
 class CallOutcome(NamedTuple):
     """The answer of a trial (dry run) or a commit.  A commit that has taken effect sets only ``updates``."""
 
     updates: int
-    """Number of updates that the object had before this call."""
+    """Number of updates that the first object had before this call."""
     error: str = ""
     result: bytes = b""
     pending: bytes = b""
     """Digest of the result and the changes, if the method has changes that are not applied yet."""
     is_open: bool = False
     """True if, despite this error, another copy of the request may take effect or may have done so."""
+    other_updates: int = 0
+    """Total number of updates that a transaction's other objects had."""
+    time_ns: int = 0
+    """The time that the method saw, if it asked for its caller."""
+
+    @property
+    def inputs(self) -> tuple[int, int, int]:
+        """All that can make a deterministic method give another outcome in the same call."""
+        return self.updates, self.other_updates, self.time_ns
+
+    def packed(self) -> bytes:
+        """Serialize the outcome."""
+        return pack(self if self.other_updates or self.time_ns else self[:-2])
 
 
 class _ObjectHeader(NamedTuple):
@@ -71,8 +99,15 @@ class _ObjectHeader(NamedTuple):
     """Running hash of all changes so far, which therefore identifies the state."""
 
 
-type _Changes = list[tuple[bytes, bytes | None]]
-_slow_runs: Final[BoundedDict[object, tuple[CallOutcome, _Changes]]] = BoundedDict(8)
+class _Object(NamedTuple):
+    full_name: bytes
+    """The name under which it is called."""
+    view: ObjectView
+    header: _ObjectHeader
+
+
+type _Run = tuple[CallOutcome, list[Changes]]
+_slow_runs: Final[BoundedDict[object, _Run]] = BoundedDict(8)
 """Cache of the outcomes of recent slow runs.
 
 A client resends a request that gets no quick reply, and running every copy would keep the replica busy forever.
@@ -91,31 +126,39 @@ def register(registry: Registry, method: UserDefinedMethod[..., Any]) -> None:
 
 
 def _trial(method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:
-    return pack(_run(method, *_parse_call(method, views, context))[0])
+    return _run(method, *_parse_call(method, views, context))[0].packed()
 
 
 def _commit(
     method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context
 ) -> bytes | MethodFailed:
     """Run a user-defined method, and apply its changes if they match the dry run's.  Otherwise only report them."""
-    call, view, header = _parse_call(method, views, context)
+    call, who, objects = _parse_call(method, views, context)
+    _, home, header = objects[0]
     if header.updates - call.since > TOKENS_KEPT:
         error = f"the object has had more than {TOKENS_KEPT:,} other updates during this call"
-        return MethodFailed(pack(CallOutcome(header.updates, error, is_open=True)))
+        return MethodFailed(CallOutcome(header.updates, error, is_open=True).packed())
+    token = _stored_token(call, who)
     for update in range(call.since, header.updates):
-        if view.get(_token_row(update)) == call.token:  # An earlier copy of this request has taken effect.
-            return MethodFailed(pack(CallOutcome(update)))
-    outcome, changes = _run(method, call, view, header)
+        if home.get(_token_row(update)) == token:  # An earlier copy of this request has taken effect.
+            return MethodFailed(CallOutcome(update).packed())
+    outcome, changes = _run(method, call, who, objects)
     if not changes or outcome.pending != call.expected:
-        return MethodFailed(pack(outcome))
-    for row, value in changes:
-        if value is None:
-            view.delete(row)
-        else:
-            view.put(row, value)
-    view.put(_token_row(header.updates), call.token)
-    view.put(_HEADER_ROW, pack((header.full_name, header.updates + 1, _digest(header.digest + outcome.pending))))
-    return pack(CallOutcome(header.updates))
+        return MethodFailed(outcome.packed())
+    for (_, view, old), rows in zip(objects, changes, strict=True):
+        for row, value in rows:
+            if value is None:
+                view.delete(row)
+            else:
+                view.put(row, value)
+        view.put(_token_row(old.updates), token)
+        view.put(_HEADER_ROW, pack((old.full_name, old.updates + 1, _digest(old.digest + outcome.pending))))
+    return CallOutcome(header.updates).packed()
+
+
+def _stored_token(call: CallArgument, who: Caller) -> bytes:
+    """Return what an object keeps of a token.  A private one is longer than any that another client can choose."""
+    return call.token + who.client.to_bytes(8) if call.is_private else call.token
 
 
 def _token_row(update: int) -> bytes:
@@ -128,58 +171,77 @@ def _digest(data: bytes) -> bytes:
 
 def _parse_call(
     method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context
-) -> tuple[CallArgument, ObjectView, _ObjectHeader]:
-    """Validate a call, and return its argument, the object's view and the object's header.
+) -> tuple[CallArgument, Caller, list[_Object]]:
+    """Validate a call, and return its argument, its caller, and its objects in the caller's order.
 
     Storage errors propagate.  A call that no correct client would send may raise any exception.
     """
     call = CallArgument(*context.argument)
-    encoded(call.name, "the name of an object")
-    if context.objects != (id_of(method.of.name, call.name),):
-        raise ValueError("not the object of that name")
+    ids = ids_of(method, call.name)
+    if context.objects != tuple(sorted(ids)):
+        raise ValueError("not the objects of these names")
     if not isinstance(call.token, bytes) or len(call.token) != TOKEN_BYTES:
         raise ValueError("not a token")
-    (view,) = views.values()
-    stored = view.get(_HEADER_ROW)
-    if stored is None:
-        return call, view, _ObjectHeader(full_name(method.of.name, call.name))
-    return call, view, _ObjectHeader(*unpacked(stored))
+    objects = []
+    for obj, each in zip(ids, [call.name] if isinstance(call.name, str) else call.name, strict=True):
+        name = full_name(method.of.name, each)
+        stored = views[obj].get(_HEADER_ROW)
+        header = _ObjectHeader(name) if stored is None else _ObjectHeader(*unpacked(stored))
+        objects.append(_Object(name, views[obj], header))
+    return call, Caller(context.client, context.credentials.uid, context.credentials.gid, context.client_time), objects
 
 
-def _run(
-    method: UserDefinedMethod[..., Any], call: CallArgument, view: ObjectView, header: _ObjectHeader
-) -> tuple[CallOutcome, _Changes]:
-    """Return a method's outcome and its changes without applying them.  Slow runs are cached."""
-    if is_partly_loaded(view):
-        return CallOutcome(header.updates, "the object is partly loaded from a dump: let qunfs load finish"), []
-    if header.full_name != full_name(method.of.name, call.name):
-        return CallOutcome(header.updates, "another object has the same id: choose another name"), []
-    key = (method, call.token, call.arguments, header)
+def ids_of(method: UserDefinedMethod[..., Any], name: str | Sequence[str]) -> list[int]:
+    """Return the ids of the objects that a call names.  Raise TypeError or ValueError if they do not suit it."""
+    if method.is_transaction and not isinstance(name, list | tuple):
+        raise TypeError(f"{method} is a transaction: give it a list of names")
+    names: Sequence[Any] = name if method.is_transaction else [name]
+    ids = [id_of(method.of.name, encoded(each, "the name of an object").decode()) for each in names]
+    # An object that is named twice would have two states, so that a transfer to oneself could create money.
+    if not 0 < len(set(ids)) == len(ids) <= _OBJECTS_MAX:
+        raise ValueError(f"{method} takes 1 to {_OBJECTS_MAX} different objects, not {name!r}")
+    return ids
+
+
+def _run(method: UserDefinedMethod[..., Any], call: CallArgument, who: Caller, objects: list[_Object]) -> _Run:
+    """Return a method's outcome and the changes of each object, without applying them.  Slow runs are cached."""
+    updates, *others = [each.header.updates for each in objects]
+    blank = CallOutcome(updates, other_updates=sum(others))
+    for name, view, header in objects:
+        if is_partly_loaded(view):
+            return blank._replace(error="the object is partly loaded from a dump: let qunfs load finish"), []
+        if header.full_name != name:
+            return blank._replace(error="another object has the same id: choose another name"), []
+    key = (method, call.token, call.arguments, who, *[each.header for each in objects])
     began = time.monotonic()
     run = _slow_runs.get(key)
     if run is None:
-        run = _run_uncached(method, call.arguments, RowState(view), header.updates)
+        with calling(*who) as visit:
+            outcome, changes = _run_uncached(method, call.arguments, [RowState(each.view) for each in objects], blank)
+        run = (outcome._replace(time_ns=who.time_ns) if visit.has_asked else outcome, changes)
         if time.monotonic() - began >= _SLOW_S:
             _slow_runs.put(key, run)
     return run
 
 
 def _run_uncached(
-    method: UserDefinedMethod[..., Any], arguments: bytes, state: RowState, updates: int
-) -> tuple[CallOutcome, _Changes]:
+    method: UserDefinedMethod[..., Any], arguments: bytes, states: list[RowState], blank: CallOutcome
+) -> _Run:
     args, kwargs = unpacked(arguments)
+    first = tuple(states) if method.is_transaction else states[0]
     try:
-        result, changes = limited(lambda: (packed(method(state, *args, **kwargs), "the result"), state.changes()))
+        result, changes = limited(lambda: (packed(method(first, *args, **kwargs), "the result"), changes_of(states)))
     except BaseException as error:  # This includes SystemExit.
-        return CallOutcome(updates, _describe_error(error, method.of), is_open=isinstance(error, TooSlow)), []
+        return blank._replace(error=_describe_error(error, method.of), is_open=isinstance(error, TooSlow)), []
     finally:
-        if state.failure is not None:
-            raise state.failure
-    if not changes:
-        return CallOutcome(updates, result=result), []
+        for state in states:
+            if state.failure is not None:
+                raise state.failure
+    if not any(changes):
+        return blank._replace(result=result), []
     if not method.is_update:
-        return CallOutcome(updates, "a query must not change the state: make it an update"), []
-    return CallOutcome(updates, "", result, _digest(pack((result, changes)))), changes
+        return blank._replace(error="a query must not change the state: make it an update"), []
+    return blank._replace(result=result, pending=_digest(pack((result, *changes)))), changes
 
 
 def _describe_error(error: BaseException, kind: ObjectType) -> str:

@@ -3,7 +3,7 @@
 import inspect
 import re
 import traceback
-from collections.abc import Callable, Iterable, MutableMapping
+from collections.abc import Callable, Iterable, MutableMapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
@@ -27,15 +27,16 @@ class MethodError(QunfsError):
 
 
 @dataclass(frozen=True)
-class UserDefinedMethod[**P, R]:
-    """A query or update method of a user-defined object type."""
+class UserDefinedMethod[**P, R, S = Any]:
+    """A query, update or transaction of a user-defined object type.  ``S`` is the type of its first argument."""
 
     of: ObjectType
     name: str
     is_update: bool
-    function: Callable[Concatenate[State, P], R]
+    function: Callable[Concatenate[S, P], R]
+    is_transaction: bool = False
 
-    def __call__(self, state: State, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def __call__(self, state: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the method locally, for example from another method or on a dict in a test."""
         return self.function(state, *args, **kwargs)
 
@@ -84,22 +85,27 @@ class ObjectType:
         }
         """Map from each version that replicas serve, as a user writes it, to the number that calls carry."""
 
-    def query[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
+    def query[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R, State]:
         """Declare a method that only reads the state, which is its first argument.  Use this as a decorator."""
-        return self._add(function, False)
+        return self._add(UserDefinedMethod(self, function.__name__, False, function))
 
-    def update[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
+    def update[**P, R](self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R, State]:
         """Declare a method that may change the state, which is its first argument.  Use this as a decorator."""
-        return self._add(function, True)
+        return self._add(UserDefinedMethod(self, function.__name__, True, function))
 
-    def _add[**P, R](self, function: Callable[Concatenate[State, P], R], is_update: bool) -> UserDefinedMethod[P, R]:
-        method = UserDefinedMethod(self, _checked(function.__name__), is_update, function)
-        if method.name in self.methods:
+    def transaction[**P, R](
+        self, function: Callable[Concatenate[Sequence[State], P], R]
+    ) -> UserDefinedMethod[P, R, Sequence[State]]:
+        """Declare an atomic update of several objects, whose states are its first argument.  Use it as a decorator."""
+        return self._add(UserDefinedMethod(self, function.__name__, True, function, is_transaction=True))
+
+    def _add[M: UserDefinedMethod[..., Any]](self, method: M) -> M:
+        if _checked(method.name) in self.methods:
             raise LocalError(f"{method} is defined twice: rename one")
         callers = traceback.walk_stack(inspect.currentframe())
         if all(frame.f_globals.get("__file__") != self.file for frame, _ in callers):
             raise LocalError(f"{method} is added outside {self.file}, the only file that replicas get: move it there")
-        if inspect.iscoroutinefunction(function):
+        if inspect.iscoroutinefunction(method.function):
             raise LocalError(f"{method} is async, but replicas run methods synchronously: use a plain def")
         self.methods[method.name] = method
         return method

@@ -1,6 +1,6 @@
 """The dict-like view of an object's rows that a user-defined method gets as its state."""
 
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
 from qunfs.api.own_types.values import encoded, packed, unpacked
@@ -19,6 +19,8 @@ The record of an update stores both old and new values, and is sent to other rep
 _ABSENT = sentinel("_ABSENT")
 """Marker for a key that is deleted or was never stored.  None would not do, since it is a valid value."""
 
+type Changes = list[tuple[bytes, bytes | None]]
+
 
 class RowState(MutableMapping[str, Any]):
     """A mapping over an object's rows that buffers all changes and never writes to the view.
@@ -31,6 +33,8 @@ class RowState(MutableMapping[str, Any]):
         self._values: dict[bytes, Any] = {}
         self.failure: Exception | None = None
         """The storage error that occurred, if any.  The replica must handle it even if the user's method caught it."""
+        self.changed_bytes = 0
+        """The size of the keys, old values and new values that :meth:`changes` has found."""
 
     def __getitem__(self, key: str) -> Any:
         row = _row(key)
@@ -65,13 +69,12 @@ class RowState(MutableMapping[str, Any]):
         """Delete all keys in one pass.  The inherited method would list all keys again for each key."""
         self._values.update(dict.fromkeys(map(_row, self), _ABSENT))
 
-    def changes(self) -> list[tuple[bytes, bytes | None]]:
+    def changes(self) -> Changes:
         """Return the changed rows in key order, with None for a deleted row.
 
-        Raise TypeError or ValueError if a value cannot be stored or the changes are too large.
+        Raise TypeError or ValueError if a value cannot be stored.
         """
         changes = []
-        size = 0
         for row in sorted(self._values):
             value = self._values[row]
             old = self._stored(row)
@@ -80,9 +83,7 @@ class RowState(MutableMapping[str, Any]):
                 new = packed(value, f"state[{row.removeprefix(_ROWS).decode()!r}]")
             if new != old:
                 changes.append((row, new))
-                size += len(row) + len(old or b"") + len(new or b"")
-        if size > _CHANGED_BYTES_MAX:
-            raise ValueError(f"it changes {size:,} bytes, and the limit is {_CHANGED_BYTES_MAX:,}: use several calls")
+                self.changed_bytes += len(row) + len(old or b"") + len(new or b"")
         return changes
 
     def _stored(self, row: bytes) -> bytes | None:
@@ -91,6 +92,15 @@ class RowState(MutableMapping[str, Any]):
         except (StorageError, VersionMissing) as error:
             self.failure = error
             raise
+
+
+def changes_of(states: Sequence[RowState]) -> list[Changes]:
+    """Return the changes of each object.  Raise TypeError or ValueError if they cannot be stored in one update."""
+    changes = [state.changes() for state in states]
+    size = sum(state.changed_bytes for state in states)
+    if size > _CHANGED_BYTES_MAX:
+        raise ValueError(f"it changes {size:,} bytes, and the limit is {_CHANGED_BYTES_MAX:,}: use several calls")
+    return changes
 
 
 def _row(key: str) -> bytes:

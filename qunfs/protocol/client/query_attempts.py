@@ -116,7 +116,9 @@ def item_of(context: ClientContext, call: Call) -> Item:
         raise LocalError(f"no method {call.method} version {call.version}")
     ids, types = ids_and_types(call)
     version = version_in(context.limits.protocol, call.version)
-    operation = Operation(ids, types, call.method, version, call.argument, call.credentials, lease=call.lease)
+    operation = Operation(
+        ids, types, call.method, version, call.argument, call.credentials, call.time, lease=call.lease
+    )
     return Item(call, method, operation)
 
 

@@ -297,9 +297,10 @@ class QueryRound(HistoryRead):
     def _is_second_read(self, index: int, versions: Versions) -> bool:
         """Return whether the previous read found the same versions, which proves that they form a snapshot.
 
-        One read is not enough, because the servers of a quorum reply at different times.
+        One read is not enough, because the servers of a quorum reply at different times.  A caller that needs no
+        snapshot does without the proof.
         """
-        return versions == self._seen_before[index]
+        return versions == self._seen_before[index] or self._items[index].call.may_be_torn
 
     def _evidence(self, objects: Iterable[int]) -> tuple[ObjectHistorySet, ...]:
         held = [(obj, self._cache.histories(obj)) for obj in objects]

@@ -30,7 +30,7 @@ class Call:
     version: int = 1
     """The version under which the method was registered.  The client converts it to the cluster's protocol."""
     time: int = 0
-    """For updates: the wall-clock time of the change, in ns.  The current time is used if this is 0 or too old."""
+    """The wall-clock time that the method sees, in ns.  An update uses the current time if this is 0 or too old."""
     lease: bytes = b""
     """The caller's lease, which identifies the caller to the method.
 
@@ -62,6 +62,8 @@ class Call:
     """For queries in a batch: True if an update will follow, so that histories need MACs, as for a single query."""
     nonce: bytes = b""
     """For an update that creates an object: the nonce that hashes to its id, proving that the id is the caller's."""
+    may_be_torn: bool = False
+    """For a query of several objects: True if their versions need not have been the newest at the same moment."""
 
     def under(self, lease: bytes) -> Call:
         """Return this update as sent by the holder of ``lease``, or unchanged if ``lease`` is empty."""

@@ -153,7 +153,7 @@ class Reader:
             if rights.volume and leaves_volume(rights.volume, operation, views, self._registry):
                 parts.add(Code.BAD_ARGUMENT, heads, b"", shown)
                 return
-            execution = run_query(method, operation, with_removed(operation, views))
+            execution = run_query(method, operation, with_removed(operation, views), client)
         except VersionMissing:
             parts.add(Code.NO_VERSION, heads, b"", shown)
             return

@@ -67,9 +67,9 @@ def recording():
         if payload and alike[payload[:1], len(payload)] <= ALIKE_MAX:
             file.write(msgpack.packb(("message", payload)))
 
-    def query(real, method, operation, views):
+    def query(real, method, operation, views, *rest):
         note_call(method, operation, None, views)
-        return real(method, operation, views)
+        return real(method, operation, views, *rest)
 
     def update(real, method, operation, client, views, *rest):
         # Real replicas admit no such update, so their older release never meets the rows that it writes.
