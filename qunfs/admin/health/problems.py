@@ -348,7 +348,7 @@ def _type_problems(view: ClusterView) -> Iterator[Problem]:
             yield Problem(Code.TYPES_DIFFER, None, f"type {name}: no quorum has the same file")
         for server, replica in view.status.replicas.items():
             if versions and not any(replica.has_type(name, version) for version in versions):
-                yield _about_replica(Code.TYPE_MISSING, server, f"lacks the others' version of the type {name}")
+                yield _about_replica(Code.TYPE_MISSING, server, f"lacks the others' file of the type {name}")
 
 
 # ---- Clients

@@ -108,7 +108,7 @@ class ReplicaMetrics:
         yield make.one("lacks_data", "1 while it waits for its disk, or to be rebuilt.", status.lacks_data is not None)
         yield make.one("lacks_registers", "1 while it lacks registers.", status.lacks_registers is not None)
         types = {f"{name}:{version:x}": 1 for name, version in status.types.items() if version}
-        yield make.by("type", "has_type", "1 for each name and version of a type of yours that it serves.", types)
+        yield make.by("type", "has_type", "1 for each type of yours that it serves, with its file hash.", types)
         least = {name: status.programs_min[client] for client, name in names.items()}
         yield make.by("client", "programs_min", "Connections of a client that are surely not for registers.", least)
         most = {name: status.programs_max[client] for client, name in names.items()}

@@ -214,14 +214,11 @@ def test_a_directory_in_place_of_a_cluster_and_asyncio_in_place_of_trio_are_told
         asyncio.run(connect(cluster))
 
 
-async def test_an_edited_type_is_neither_served_by_the_old_code_nor_given_to_replicas_that_run(cluster, tmp_path):
+async def test_an_edited_type_is_not_served_by_the_old_code(cluster, tmp_path):
     edited = defined(tmp_path, SOURCE + "# edited\n")
     async with qunfs.connect(cluster) as client:
         with pytest.raises(qunfs.UnknownMethod, match=r"do not have the version of shelf\.put .*start_cluster"):
             await client.call(edited["put"], "x", "a")
-    with pytest.raises(qunfs.QunfsError, match="stop the cluster first"):
-        qunfs.start_cluster(cluster, types=[edited["shelf"]])
-    assert (cluster.types_directory(0) / "shelf.py").read_text() == SOURCE
 
 
 async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve_them(cluster):

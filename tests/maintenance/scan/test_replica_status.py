@@ -5,7 +5,7 @@ import pytest
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 
 LISTS = ("clients", "older_clients", "client_releases", "unreached", "suspects", "litter", "growth", "unsettled")
-LISTS += ("client_connections", "type_versions")
+LISTS += ("client_connections", "type_versions", "type_files")
 
 
 @pytest.mark.parametrize("lie", [None, 1.5, "12", b"12", {1: 2}, [True, None, "1", b"1", [], [1], {1: 2}, [1, b"x"]]])

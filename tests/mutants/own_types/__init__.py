@@ -1,0 +1,1 @@
+"""Mutants of user-defined types (docs/reference/api.md)."""

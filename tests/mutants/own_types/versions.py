@@ -1,0 +1,51 @@
+"""Mutants of the rules by which the code of a user-defined type changes."""
+
+from types import SimpleNamespace
+
+from qunfs.api import client
+from qunfs.api.own_types import execution, installed, object_type
+from qunfs.protocol.model.methods import Registry
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, wrap
+
+RULE = "qunfs/api/own_types/installed.py"
+TESTS = "tests/api/own_types/test_versions.py::test_"
+ERRORS = f"{TESTS}errors_do_not_differ_by_their_line"
+
+
+@mutant("a version is no protocol", RULE, f"{TESTS}a_declared_version_is_neither_a_protocol_nor_a_hash")
+def declared_versions_travel_as_they_are() -> None:
+    """Version 1 is taken for the first protocol, and so for every later one."""
+    replace(object_type._encoded, lambda version: version)
+
+
+@mutant("a reload drops old methods", RULE, f"{TESTS}new_code_serves_the_callers_that_it_names_and_no_others")
+def a_reload_keeps_old_methods() -> None:
+    """Code that the operator has replaced goes on serving its callers."""
+    replace(Registry.use_own_types, lambda self, other: self._methods.update(other._methods))
+
+
+@mutant("a reload is atomic", RULE, f"{TESTS}a_file_that_fails_leaves_the_old_code_of_all_types")
+def a_failed_reload_drops_the_old_code() -> None:
+    """A mistake in one file takes all types from a server."""
+
+    def around(real, registry, *args):
+        registry.use_own_types(Registry())
+        return real(registry, *args)
+
+    wrap(installed.register_all, around)
+
+
+@mutant("declared types name no line", RULE, ERRORS)
+def errors_of_declared_types_have_lines() -> None:
+    """An added comment makes replicas disagree."""
+    wrap(
+        execution._describe_error,
+        lambda real, error, kind: real(error, SimpleNamespace(file=kind.file, version=0, file_hash=0)),
+    )
+
+
+@mutant("a line is no disagreement", RULE, ERRORS)
+def clients_compare_the_lines_of_errors() -> None:
+    """A slow call fails as not deterministic while a type goes from a hash to a version."""
+    replace(client._without_line, lambda answer: answer)
