@@ -27,6 +27,7 @@ from qunfs.cluster.credentials import credentials_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.context import ids_and_types
+from qunfs.protocol.client.query_rule import Versions
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import (
     LocalError,
@@ -153,20 +154,20 @@ class Client:
                     waiting.pause_s *= 2
                     waiting.check_at = trio.current_time() + waiting.pause_s
 
-    async def _disagree(self, trial: Call) -> bool:
+    async def _disagree(self, trial: Call, at: bytes = b"") -> bool:
         """Return whether more replicas disagree about a dry run on one object version than may be Byzantine.
 
         That must hold whichever of the answers is taken to be the right one.  Correct replicas then differ, so the
-        method is not deterministic.
+        method is not deterministic, or they run different code.  ``at`` has the versions, by default the newest.
         """
         cluster = self._core.cluster
         ids, types = ids_and_types(trial)
         wire = Operation(ids, types, trial.method, trial.version, trial.argument, trial.credentials, trial.time).wire
         # For each version of the object, and each answer on it, the bitmap of the servers that gave that answer.
-        versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
+        versions: defaultdict[Versions, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
 
         async def ask(server: int) -> None:
-            reply = await self._core.ask(server, Query((QueryItem(ids, (b"",) * len(ids), wire),)), _ANSWER_S)
+            reply = await self._core.ask(server, Query((QueryItem(ids, (b"",) * len(ids), wire, at),)), _ANSWER_S)
             if isinstance(reply, QueryReply) and reply.results and reply.results[0].code is Code.OK:
                 versions[reply.results[0].lts][_without_line(reply.results[0].answer)] |= 1 << server
 
@@ -179,7 +180,10 @@ class Client:
             dissenters = [answering & ~servers for servers in servers_by_answer.values()]
             if all(cluster.quorums.exceeds_malevolent(servers) for servers in dissenters):
                 return True
-        return False
+        if at or len(versions) < 2:
+            return False
+        # Replicas with one code may accept a commit again and again, and so never share their newest version.
+        return await self._disagree(trial, b"".join(lt.pack() for lt in min(versions)))
 
 
 def _without_line(answer: bytes) -> bytes:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -19,9 +20,11 @@ from qunfs.host import processes, reloading
 from qunfs.maintenance.scan.lagging import settle
 from qunfs.objects import REGISTRY
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
+from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.messages import Query, QueryItem
-from qunfs.protocol.model.operation import Operation
+from qunfs.protocol.model.history import ZERO
+from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryResult
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, PROTOCOL_END, protocol_of
 from qunfs.protocol.replica.execution import run_method
@@ -148,6 +151,22 @@ def test_new_code_neither_commits_nor_repeats_what_the_old_has_computed(tmp_path
     assert not replica.run(kind, 5, expected=old.pending).effective
 
 
+@pytest.mark.parametrize("differ", [False, True])
+async def test_a_client_notices_two_codes_although_one_has_accepted_its_commit(tmp_path, differ):
+    old, new = ZERO.lt, ZERO.lt._replace(time=1)
+
+    async def ask(server, query, _seconds):
+        has_accepted = server < 3
+        lt = new if has_accepted and query.items[0].at != old.pack() else old
+        answer = pack(CallOutcome(lt.time, result=pack(differ and has_accepted)))
+        return QueryReply((QueryResult(Code.OK, (lt,), answer, ()),))
+
+    client = object.__new__(qunfs.Client)
+    client._core = SimpleNamespace(cluster=qunfs.create_cluster(tmp_path / "c"), ask=ask, unreached=list)
+    obj = id_of("account", "alice")
+    assert await client._disagree(Call("account/add", ((obj, OWN_TYPE),), b"", qunfs.Credentials(0, 0), obj)) == differ
+
+
 # Real servers
 
 
@@ -253,9 +272,10 @@ async def test_two_codes_on_three_servers_each_leave_equal_states(tmp_path):
                 seen = await states(client, name)
                 assert len(seen) == len(dict(seen))
                 last = await client.call(kind.methods["add"], name, 1)  # Both codes compute this alike.
-                await settle(client._core, id_of("account", name))
-                ((_, balance),) = await states(client, name)
-                assert balance == last in (1001, 1100, 1101)
+                while len(dict(seen := await states(client, name))) > 1:
+                    await settle(client._core, id_of("account", name))
+                assert [balance for _, balance in seen] == [last]
+                assert last in (1001, 1100, 1101)
 
 
 def test_only_the_operators_order_loads_code_and_a_failure_stops_it(tmp_path):

@@ -49,3 +49,13 @@ def errors_of_declared_types_have_lines() -> None:
 def clients_compare_the_lines_of_errors() -> None:
     """A slow call fails as not deterministic while a type goes from a hash to a version."""
     replace(client._without_line, lambda answer: answer)
+
+
+@mutant("two codes end a call", RULE, f"{TESTS}a_client_notices_two_codes_although_one_has_accepted_its_commit")
+def clients_compare_only_the_newest_versions() -> None:
+    """A commit that half of the replicas accept is repeated for ever, and keeps its object busy."""
+
+    async def around(real, self, trial, at=b""):
+        return not at and await real(self, trial)
+
+    wrap(client.Client._disagree, around)
