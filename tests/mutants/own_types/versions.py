@@ -2,9 +2,11 @@
 
 from types import SimpleNamespace
 
+from qunfs.admin.health import replicas
 from qunfs.api import client
 from qunfs.api.own_types import execution, installed, object_type
 from qunfs.protocol.model.methods import Registry
+from qunfs.protocol.model.quorum import ThresholdQuorums
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
@@ -59,3 +61,13 @@ def clients_compare_only_the_newest_versions() -> None:
         return not at and await real(self, trial)
 
     wrap(client.Client._disagree, around)
+
+
+@mutant(
+    "a quorum sets the type", RULE, "tests/admin/health/test_stop_safety.py::test_a_server_needs_the_types_of_a_quorum"
+)
+def few_servers_decide_which_type_is_missing() -> None:
+    """An installation that has reached two servers makes the other four faulty."""
+    replace(
+        ThresholdQuorums.contains_quorum, lambda self, mask: self.exceeds_malevolent(mask), inside=replicas.usable_types
+    )
