@@ -23,6 +23,7 @@ JOBS: Final[Mapping[str, str]] = {
     "snapshot": "qunfs.bench.jobs.snapshot:Snapshot",
     "soak": "qunfs.bench.jobs.soak:Soak",
     "sync": "qunfs.bench.jobs.sync:Sync",
+    "transfers": "qunfs.bench.jobs.transfers:Transfers",
     "work": "qunfs.bench.jobs.work.job:Work",
 }
 """Map from a name to "module:Class".  A module is imported only when its job is used."""

@@ -37,6 +37,7 @@ _WORKLOADS: Final = {
     "resizes": 1,
     "mirrors": 1,
     "volumes": 1,
+    "transfers": 1,
     "boots": 1,
     "distant": 1,
     **dict.fromkeys(DAMAGE, 1),

@@ -34,6 +34,7 @@ from tests.simulation.resizes import ResizeWorld
 from tests.simulation.siege import SiegeWorld
 from tests.simulation.snapshots import SnapshotWorld
 from tests.simulation.stories import STORIES
+from tests.simulation.transfers import TransfersWorld
 from tests.simulation.volumes import VolumesWorld
 from tests.simulation.world import DEFAULT_WORKLOAD, Plan, World
 
@@ -66,6 +67,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "resizes": ResizeWorld,
     "mirrors": MirrorWorld,
     "volumes": VolumesWorld,
+    "transfers": TransfersWorld,
 }
 
 

@@ -168,6 +168,10 @@ _OF_VOLUMES: Final = (
     *("queries answered by stale replicas", "updates accepted by stale replicas"),
     *("updates one replica short", "updates through a repairable set"),
 )
+_OF_TRANSFERS: Final = (
+    *("transfers made", "transfers refused", "transfers by rogues", "transfers of killed clients"),
+    *("commits that became trials", "balances read"),
+)
 _OF_READ_LEASES: Final = ("read lease hits", "read lease recalls", "updates_delayed_by_leases", "false lease notices")
 PATHS: Final = {
     "ledgers": SOMETIMES,
@@ -194,6 +198,7 @@ PATHS: Final = {
     "resizes": _OF_RESIZES,
     "mirrors": _OF_MIRRORS,
     "volumes": _OF_VOLUMES,
+    "transfers": _OF_TRANSFERS,
 }
 """Rare paths by workload."""
 _OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
@@ -276,6 +281,7 @@ LIES: Final = {
     "resizes": (),
     "mirrors": (),
     "volumes": ("forge", "answer", "claim", "false vouching", "rogue adopt", "rogue trespass", "rogue spy"),
+    "transfers": ("forge", "answer", "claim", "rogue purposeful"),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 

@@ -20,6 +20,7 @@ BAD = {
     "counter-variant": ["variant=x", "clients=0"],
     "contention": ["seconds=0", "operation=x"],
     "registers": ["variant=x", "clients=0"],
+    "transfers": ["clients=0", "seconds=0"],
     "sync": ["count=0"],
     "nfs": ["count=0"],
     "nfs-server": ["operation=transaction", "clients=0", "seconds=0"],
