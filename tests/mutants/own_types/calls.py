@@ -2,13 +2,14 @@
 
 import time
 from dataclasses import replace as changed
+from types import SimpleNamespace
 from unittest.mock import patch
 
 from qunfs.api import client
 from qunfs.api.own_types import execution, user_object_state
+from qunfs.api.own_types.callers import Caller
 from qunfs.api.own_types.invocation import Invocation
 from qunfs.api.own_types.values import unpacked
-from qunfs.bounded_dict import BoundedDict
 from qunfs.objects.own_type_ids import id_of
 from qunfs.protocol.model.packing import pack
 from tests.mutants.mutant import mutant
@@ -45,13 +46,17 @@ def methods_see_the_replicas_clock() -> None:
 @mutant("a run is cached for its caller", RULE, f"{TESTS}another_client_cannot_commit_a_trial_or_use_its_cached_run")
 def cached_runs_ignore_the_caller() -> None:
     """A client that repeats the owner's token gets the owner's changes applied."""
-    for access in (BoundedDict.get, BoundedDict.put):
-        wrap(access, lambda real, self, key, *rest: real(self, key[:3] + key[4:], *rest), inside=execution._run)
+    runs = {}
+
+    def without_caller(key):
+        return tuple(part for part in key if not isinstance(part, Caller))
+
+    execution._slow_runs = SimpleNamespace(
+        get=lambda key: runs.get(without_caller(key)), put=lambda key, run: runs.update({without_caller(key): run})
+    )
 
 
-@mutant(
-    "a token is its sender's", RULE, f"{TESTS}a_token_that_another_client_has_used_does_not_make_a_call_a_retry"
-)
+@mutant("a token is its sender's", RULE, f"{TESTS}a_token_that_another_client_has_used_does_not_make_a_call_a_retry")
 def tokens_are_shared_by_clients() -> None:
     """A client is told that its transfer was made, because another has used its token."""
     replace(execution._stored_token, lambda call, _: call.token)
@@ -137,7 +142,12 @@ def a_new_time_looks_like_chance() -> None:
     replace(execution.CallOutcome.inputs, lambda self: (self.updates, self.other_updates))
 
 
-@mutant("locks are taken in order", "qunfs/api/client.py", f"{REAL}a_clients_transactions_in_opposite_orders_all_end", quick=False)
+@mutant(
+    "locks are taken in order",
+    "qunfs/api/client.py",
+    f"{REAL}a_clients_transactions_in_opposite_orders_all_end",
+    quick=False,
+)
 def locks_follow_the_callers_order() -> None:
     """Two transfers of one client wait for each other for ever."""
     client.sorted = list
