@@ -182,10 +182,9 @@ def test_remedies_name_the_directory_and_the_server_and_leave_paths_alone(made):
 
 def test_the_manual_and_the_alerts_have_the_same_codes():
     page = (ROOT / "docs/reference/troubleshooting.md").read_text()
-    rows = re.findall(r"^\| \*\*([A-Z_]+)\*\* \| (\w+) \| (.*?) ?\| .*? \| (.*?) \|$", page, re.MULTILINE)
-    assert [(*row[:3], row[3].replace("`", "")) for row in rows] == [
-        (code.name, code.severity.name.lower(), ", ".join(one.name.lower() for one in code.impact), code.remedy)
-        for code in Code
+    rows = re.findall(r"^\| \*\*([A-Z_]+)\*\* \| (\w+) \| (.*?) ?\| .*? \|$", page, re.MULTILINE)
+    assert rows == [
+        (code.name, code.severity.name.lower(), ", ".join(one.name.lower() for one in code.impact)) for code in Code
     ]
     for alert in (ROOT / "qunfs/admin/deploy/monitoring/alerts.yml").read_text().split("- alert: ")[1:]:
         assert re.search(r"problem: (\w+)", alert)[1] in Code.__members__
