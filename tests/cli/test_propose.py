@@ -18,7 +18,7 @@ from qunfs.cluster.file import file_hash
 from qunfs.net.config_messages import FETCH, PROPOSE
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
-from tests.cli.test_card import FILE, await_health, card, distribute, in_own_directory
+from tests.cli.card_machines import FILE, await_health, card, distribute, in_own_directory
 from tests.support import clusters
 from tests.support.commands import here, run_here
 from tests.support.programs import eventually

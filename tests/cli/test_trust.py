@@ -10,7 +10,7 @@ from qunfs.cluster import cards, load
 from qunfs.cluster.cluster_creation import free_addresses
 from qunfs.cluster.file import file_hash
 from qunfs.cluster.unreviewed import trust_in
-from tests.cli.test_card import FILE, await_health, card, distribute, in_own_directory
+from tests.cli.card_machines import FILE, await_health, card, distribute, in_own_directory
 from tests.support.commands import run_here
 from tests.support.programs import qunfs
 from tests.support.upkeep_cluster import said_here
