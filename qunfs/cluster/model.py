@@ -247,7 +247,7 @@ class Cluster:
     """Version of cluster.toml, which increases with each change."""
     stamp: Stamp | None = field(default=None, compare=False, repr=False)
     """Stat fields of cluster.toml when it was read, used to detect changes."""
-    content: bytes = field(default=b"", compare=False, repr=False)
+    content: bytes = field(default=b"", compare=False, repr=False, kw_only=True)
     """The bytes of cluster.toml when it was read."""
     key_fingerprint: bytes | None = None
     """Fingerprint of the key that encrypts replicated file contents, or None if they are not replicated."""
