@@ -180,10 +180,12 @@ class Client:
             dissenters = [answering & ~servers for servers in servers_by_answer.values()]
             if all(cluster.quorums.exceeds_malevolent(servers) for servers in dissenters):
                 return True
-        if at or len(versions) < 2:
+        # A liar may invent a version, which nobody could answer for.
+        real = [lts for lts, servers in versions.items() if cluster.quorums.exceeds_malevolent(sum(servers.values()))]
+        if at or len(versions) < 2 or not real:
             return False
         # Replicas with one code may accept a commit again and again, and so never share their newest version.
-        return await self._disagree(trial, b"".join(lt.pack() for lt in min(versions)))
+        return await self._disagree(trial, b"".join(lt.pack() for lt in min(real)))
 
 
 def _without_line(answer: bytes) -> bytes:

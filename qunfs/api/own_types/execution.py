@@ -145,15 +145,20 @@ def _commit(
     outcome, changes = _run(method, call, who, objects)
     if not changes or outcome.pending != call.expected:
         return MethodFailed(outcome.packed())
-    for (_, view, old), rows in zip(objects, changes, strict=True):
+    for place, ((_, view, old), rows) in enumerate(zip(objects, changes, strict=True)):
         for row, value in rows:
             if value is None:
                 view.delete(row)
             else:
                 view.put(row, value)
         view.put(_token_row(old.updates), token)
-        view.put(_HEADER_ROW, pack((old.full_name, old.updates + 1, _digest(old.digest + outcome.pending))))
+        view.put(_HEADER_ROW, pack(_next_header(old, outcome.pending, place)))
     return CallOutcome(header.updates).packed()
+
+
+def _next_header(old: _ObjectHeader, pending: bytes, place: int) -> _ObjectHeader:
+    """Return an object's header after a commit.  Its place in the call says which of the changes are its own."""
+    return _ObjectHeader(old.full_name, old.updates + 1, _digest(old.digest + pending + bytes(place)))
 
 
 def _stored_token(call: CallArgument, who: Caller) -> bytes:

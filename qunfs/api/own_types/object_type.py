@@ -77,6 +77,8 @@ class ObjectType:
         self.file: Final[str] = module["__file__"]
         self.source: Final = read_small(Path(self.file))
         self.file_hash: Final = int.from_bytes(blake2b(self.source, digest_size=4).digest()) | PROTOCOL_END
+        self.declared: Final = version or 0
+        """The declared version, or 0 without one."""
         self.version: Final = self.file_hash if version is None else _encoded(version)
         """The version that calls carry: the declared one, encoded, or else the hash of the source file."""
         self.served: Final = {

@@ -182,6 +182,16 @@ def test_the_same_change_of_another_object_is_another_outcome():
     assert not stored.run(ANN, commit).effective
 
 
+def test_a_run_on_an_abandoned_version_is_not_used_on_its_rival():
+    """The two transfers have the same digest, and differ only in which account gets which change."""
+    seen = []
+    for pair in (("a", "c"), ("c", "a")):
+        stored = Bank()
+        stored.call(ANN, bank.transfer, pair, 5)
+        seen.append(stored.call(ANN, bank.balances, ("a",), token=bytes(TOKEN_BYTES)))
+    assert seen == [[95], [105]]
+
+
 def test_an_outcome_without_changes_comes_from_a_snapshot():
     stored = Bank()
     stored.balances()

@@ -1,5 +1,6 @@
 """Declared versions, and the change of a type's code in running replicas."""
 
+import os
 import runpy
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import trio
 
 import qunfs
 from qunfs.api import client as api_client
-from qunfs.api.own_types import execution
+from qunfs.api.own_types import execution, installed
 from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome
 from qunfs.api.own_types.installed import register_all
 from qunfs.api.own_types.values import packed, unpacked
@@ -151,11 +152,65 @@ def test_new_code_neither_commits_nor_repeats_what_the_old_has_computed(tmp_path
     assert not replica.run(kind, 5, expected=old.pending).effective
 
 
+@pytest.mark.parametrize("older", ["", "version=1"])
+def test_an_outdated_program_installs_nothing(tmp_path, older):
+    made = qunfs.create_cluster(tmp_path / "c", b=0, t=1)
+    copy_to(made, [3], newer := source("version=2, also=[1]"))
+    with pytest.raises(LocalError, match="qunfs reload"):
+        installed.install(made, range(4), [bank(tmp_path, source(older))])
+    assert [file.read_text() for file in made.directory.glob("servers/*/types/*")] == [newer]
+
+
+@pytest.mark.parametrize("before", [source("version=2"), "1 / 0"], ids=["same version", "broken"])
+def test_a_program_replaces_a_file_that_is_not_later(tmp_path, replica, before):
+    copy_to(replica.made, [0], before)
+    installed.install(replica.made, [0], [kind := bank(tmp_path, source("version=2", fee=1))])
+    assert (replica.made.types_directory(0) / "account.py").read_bytes() == kind.source
+
+
+@pytest.mark.parametrize("harm", ["os._exit(0)", "os.kill(os.getpid(), 9)", "signal.pause()"])
+def test_no_replica_is_told_to_load_a_file_that_would_hang_or_kill_it(replica, monkeypatch, harm):
+    orders = []
+    monkeypatch.setattr(reloading, "reload_types", lambda *order: orders.append(order))
+    if "pause" in harm:
+        monkeypatch.setattr(installed, "_LOAD_SECONDS_MAX", 1)
+    copy_to(replica.made, [0], f"import os, signal\n{harm}\n{source()}")
+    with pytest.raises(LocalError, match="server 0"):
+        installed.reload_types(replica.made, 0, set())
+    assert not orders
+
+
+def test_the_check_runs_no_file_that_others_can_write(tmp_path, replica):
+    copy_to(replica.made, [0], f"open({str(tmp_path / 'ran')!r}, 'w')\n{source()}")
+    (replica.made.types_directory(0) / "account.py").chmod(0o666)
+    with pytest.raises(LocalError, match="chmod"):
+        installed.reload_types(replica.made, 0, set())
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+def test_root_checks_a_file_as_the_servers_user(replica, monkeypatch):
+    users = []
+
+    def run(_command, **how):
+        users.append((how.get("user"), how.get("group"), how.get("extra_groups")))
+        return SimpleNamespace(returncode=0, stdout=f"{installed._LOADED}1")
+
+    copy_to(replica.made, [0], source())
+    os.chown(replica.made.server_directory(0), 12345, 54321)
+    monkeypatch.setattr(subprocess, "run", run)
+    installed.reload_types(replica.made, 0, set())
+    assert users == [(12345, 54321, [])]
+
+
+@pytest.mark.parametrize("has_liar", [False, True])
 @pytest.mark.parametrize("differ", [False, True])
-async def test_a_client_notices_two_codes_although_one_has_accepted_its_commit(tmp_path, differ):
-    old, new = ZERO.lt, ZERO.lt._replace(time=1)
+async def test_a_client_notices_two_codes_although_one_has_accepted_its_commit(tmp_path, differ, has_liar):
+    old, new = ZERO.lt._replace(time=1), ZERO.lt._replace(time=2)
 
     async def ask(server, query, _seconds):
+        if has_liar and server == 5:
+            return QueryReply((QueryResult(Code.OK, (ZERO.lt,), b"", ()),))
         has_accepted = server < 3
         lt = new if has_accepted and query.items[0].at != old.pack() else old
         answer = pack(CallOutcome(lt.time, result=pack(differ and has_accepted)))
@@ -287,7 +342,7 @@ def test_only_the_operators_order_loads_code_and_a_failure_stops_it(tmp_path):
         assert reloading.reload(qunfs.load_cluster(made.directory), 0).refused is None
         qunfs.start_cluster(made)
         assert loaded(made)[0] == [[1]] * 4
-        copy_to(made, [1], "raise SystemExit")
+        copy_to(made, [1], "import os; os._exit(0)")
         with pytest.raises(LocalError, match="server 1"):
             here("reload", made.directory)
         assert loaded(made)[0] == [[2], [1], [1], [1]]

@@ -29,6 +29,7 @@ from qunfs.protocol.model.operation import NO_ARGUMENT
 from qunfs.protocol.model.quorum import threshold
 from qunfs.registers.variants import a_masking
 from tests.maintenance.resize.commands import killed_when, running
+from tests.support import bank
 from tests.support.client_machines import client_machine
 from tests.support.clusters import ASYNC, mounted
 from tests.support.commands import reported
@@ -296,6 +297,33 @@ def test_users_objects_and_registers_move(tmp_path):
     finally:
         api.stop_cluster(made)
     assert not running_here(cluster.load(made.directory))
+
+
+def test_accounts_keep_their_owners_through_a_resize_a_dump_and_a_load(tmp_path):
+    old, new = (api.create_cluster(tmp_path / name, b=0) for name in "cd")
+
+    async def pay(made, *, opens=False):
+        async with api.connect(made, "client-1") as owner, api.connect(made, "client-2") as other:
+            if opens:
+                await owner.call(bank.open_account, "a")
+                await other.call(bank.open_account, "b")
+            with pytest.raises(api.MethodError, match="PermissionError"):
+                await other.call(bank.transfer, ["a", "b"], 1)
+            await owner.call(bank.transfer, ["a", "b"], 10)
+            return await other.call(bank.balances, ["a", "b"])
+
+    try:
+        for made in (old, new):
+            api.start_cluster(made, types=[bank.account], durability="async")
+        assert trio.run(lambda: pay(old, opens=True)) == [90, 110]
+        done("resize", old.directory, "-t", 1)
+        assert trio.run(pay, cluster.load(old.directory)) == [80, 120]
+        done("dump", old.directory, tmp_path / "dump")
+        assert "indexes" in said("load", tmp_path / "dump", new.directory)
+        assert trio.run(pay, cluster.load(new.directory)) == [70, 130]
+    finally:
+        for made in (old, new):
+            api.stop_cluster(made)
 
 
 def test_a_large_directory_arrives_whole(tmp_path):

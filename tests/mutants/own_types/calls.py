@@ -109,6 +109,12 @@ def digests_are_not_compared() -> None:
     wrap(execution._run, run, inside=execution._commit)
 
 
+@mutant("a header identifies a state", RULE, f"{TESTS}a_run_on_an_abandoned_version_is_not_used_on_its_rival")
+def headers_omit_the_objects_place() -> None:
+    """A replica answers for the payer with a run that it has cached for the payee."""
+    wrap(execution._next_header, lambda real, old, pending, _place: real(old, pending, 0))
+
+
 @mutant("one limit for all objects", RULE, f"{TESTS}the_limit_on_changes_covers_all_objects")
 def each_object_has_its_own_limit() -> None:
     """A transaction's record is eight times as large as allowed."""

@@ -5,10 +5,11 @@ from types import SimpleNamespace
 from qunfs.admin.health import replicas
 from qunfs.api import client
 from qunfs.api.own_types import execution, installed, object_type
+from qunfs.host import reloading
 from qunfs.protocol.model.methods import Registry
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, wrap
+from tests.mutants.patching import replace, returns, wrap
 
 RULE = "qunfs/api/own_types/installed.py"
 TESTS = "tests/api/own_types/test_versions.py::test_"
@@ -36,6 +37,46 @@ def a_failed_reload_drops_the_old_code() -> None:
         return real(registry, *args)
 
     wrap(installed.register_all, around)
+
+
+@mutant(
+    "only the operator loads code",
+    RULE,
+    f"{TESTS}only_the_operators_order_loads_code_and_a_failure_stops_it",
+    quick=False,
+)
+def a_reload_of_cluster_toml_loads_code() -> None:
+    """Whoever can cause a reload of cluster.toml decides when a server changes its code."""
+
+    def around(real, cluster, server, *rest):
+        reloading.reload_types(cluster, server)
+        return real(cluster, server, *rest)
+
+    wrap(reloading.order, around)
+
+
+@mutant("programs install no older type", RULE, f"{TESTS}an_outdated_program_installs_nothing", quick=False)
+def outdated_programs_install_their_file() -> None:
+    """Starting an old program undoes a fix on all servers."""
+    returns(installed._refuse_older, None)
+
+
+@mutant(
+    "a file is tried first", RULE, f"{TESTS}no_replica_is_told_to_load_a_file_that_would_hang_or_kill_it", quick=False
+)
+def replicas_load_untried_files() -> None:
+    """A reload takes down a replica."""
+    returns(installed._try_loading, 0)
+
+
+@mutant("a liar cannot hide two codes", RULE, f"{TESTS}a_client_notices_two_codes_although_one_has_accepted_its_commit")
+def clients_ask_for_a_version_that_one_server_names() -> None:
+    """A liar invents an old version, so that a call on two codes never ends."""
+    wrap(
+        ThresholdQuorums.exceeds_malevolent,
+        lambda real, self, mask: mask == 1 << 5 or real(self, mask),
+        inside=client.Client._disagree,
+    )
 
 
 @mutant("declared types name no line", RULE, ERRORS)
