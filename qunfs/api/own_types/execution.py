@@ -4,7 +4,7 @@ Each call first runs as a *trial*, a query that stores nothing.  If the trial wo
 sends a *commit*, an update that runs the method again and applies the changes if they are the same.
 
 A transaction is such a call with several objects.  The first one that it names detects its retries.  Fields that only
-transactions and ``caller()`` need are left out of other calls, which earlier releases must still understand.
+transactions and ``caller()`` need are left out of other calls, whose bytes are part of protocol 18.
 """
 
 import time

@@ -1,7 +1,6 @@
 """Declared versions, and the change of a type's code in running replicas."""
 
 import os
-import runpy
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
@@ -17,7 +16,7 @@ from qunfs.api.own_types import execution, installed
 from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome
 from qunfs.api.own_types.installed import register_all
 from qunfs.api.own_types.values import packed, unpacked
-from qunfs.host import processes, reloading
+from qunfs.host import reloading
 from qunfs.maintenance.scan.lagging import settle
 from qunfs.objects import REGISTRY
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
@@ -30,42 +29,10 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL, PROTOCOL_END, protocol_of
 from qunfs.protocol.replica.execution import run_method
 from qunfs.protocol.store.interface import MemoryRows, Overlay
-from tests.compat.rolling import releases
-from tests.support.commands import ASYNC, here, restart, told
+from tests.support.changing_bank import CURRENCY, bank, copy_to, pids, source
+from tests.support.commands import here, told
 
 pytestmark = [pytest.mark.full, pytest.mark.sigalrm]
-
-BANK = """\
-import qunfs
-account = qunfs.ObjectType("account"{declared})
-{more}
-@account.query
-def balance(state):
-    return state.get("balance", 0)
-@account.update
-def add(state, amount):
-    state["balance"] = balance(state) + amount - {fee}
-    if balance(state) < 0:
-        raise ValueError("not enough money")
-    return balance(state)
-"""
-CURRENCY = "@account.query\ndef currency(state):\n    return 'euro'"
-
-
-def source(declared="", *, fee=0, more=""):
-    return BANK.format(declared=declared and f", {declared}", fee=fee, more=more)
-
-
-def bank(folder, text):
-    (folder / "bank.py").write_text(text)
-    return runpy.run_path(str(folder / "bank.py"))["account"]
-
-
-def copy_to(made, servers, text, name="account"):
-    for server in servers:
-        made.types_directory(server).mkdir(0o700, exist_ok=True)
-        (file := made.types_directory(server) / f"{name}.py").touch(0o600)
-        file.write_text(text)
 
 
 def operation(kind, method, name, *args, expected=b""):
@@ -235,10 +202,6 @@ def running(folder, kind, **level):
         qunfs.stop_cluster(made)
 
 
-def pids(made):
-    return [processes.replica_pid(made, server) for server in range(made.n)]
-
-
 def loaded(made):
     """Return the versions that each server serves, and the codes of the problems."""
     status = told("status", made.directory)
@@ -362,43 +325,3 @@ def test_only_the_operators_order_loads_code_and_a_failure_stops_it(tmp_path):
         assert int(shown["id"], 16) == id_of("account", "1")
         assert shown["established"]
         assert here("inspect", made.directory, "--type", "account")[0] == 2
-
-
-OLD_PROGRAM = """
-import sys, trio, qunfs
-sys.path.insert(0, sys.argv[1])
-import bank
-async def main():
-    async with qunfs.connect(qunfs.load_cluster(sys.argv[1] + "/c")) as client:
-        print(await client.call(bank.add, "alice", 1))
-trio.run(main)
-"""
-
-
-@pytest.mark.long
-def test_a_program_of_the_previous_release_keeps_its_objects_up_to_a_declared_version(tmp_path):
-    def pay():
-        return int(subprocess.check_output([sys.executable, "-c", OLD_PROGRAM, tmp_path], **previous.how))
-
-    previous = releases.previous(tmp_path / "previous")
-    hashed = bank(tmp_path, source())
-    declared = bank(tmp_path / "previous", source(f"version=1, also=[{hashed.version:#x}]"))
-    previous.said("init", tmp_path / "c", "-b", 0, "-t", 1)
-    made = qunfs.load_cluster(tmp_path / "c")
-    copy_to(made, range(4), source())
-    try:
-        previous.said("up", made.directory, *ASYNC)
-        assert pay() == 1
-        for server in (0, 1):
-            restart(made, server)
-        before = pids(made)
-        qunfs.start_cluster(made, types=[hashed])
-        with pytest.raises(LocalError, match="server 2"):
-            qunfs.start_cluster(made, types=[declared])
-        assert (pay(), pids(made)) == (2, before)
-        for server in (2, 3):
-            restart(made, server)
-        qunfs.start_cluster(made, types=[declared])
-        assert pay() == 3
-    finally:
-        qunfs.stop_cluster(made)
