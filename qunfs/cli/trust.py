@@ -46,7 +46,7 @@ def print_trust(directory: Path) -> None:
     """Say which changes this machine installs without review."""
     trust = unreviewed.trust_in(directory)
     if trust is None:
-        print_message("no key is trusted in advance here")
+        print_message("every change waits for your review, since no key is trusted in advance here")
     elif holder := trust.holder(load(directory)):
         print_message(
             f"{holder.name} may change {', '.join(sorted(trust.kinds))} without review; "

@@ -19,7 +19,7 @@ def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
     if not principal.may_act_for_root:
         raise LocalError(
             f"client {principal.name} may not act for root (squash, uids and gids in cluster.toml): "
-            "use --client to choose one that may"
+            "use --client to choose one that may, or run this on an admin's machine"
         )
     if changes and principal.rights != "rw":
         raise LocalError(f"client {principal.name} may only read: use --client to choose one that may write")
