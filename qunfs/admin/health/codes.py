@@ -78,8 +78,13 @@ class Code(Enum):
     DATA_DAMAGED = WARNING, METADATA, note("check its disk"), Step(Do.REBUILD, condition="it does not repair itself")
     CLOCK_WRONG = WARNING, VOTES, note("set its clock")
     LINK_BROKEN = WARNING, VOTES, note("check the network between them, and their logs, before you stop a server")
-    TYPE_MISSING = WARNING, VOTES, note("give its folder types the others' file, and run qunfs reload there")
-    TYPES_DIFFER = WARNING, VOTES, note("give every server's folder types the same file, and run qunfs reload there")
+    TYPE_MISSING = WARNING, VOTES, note("give its folder types the others' file"), Step(Do.RELOAD, "then, there:")
+    TYPES_DIFFER = (
+        WARNING,
+        VOTES,
+        note("give every server's folder types the same file"),
+        Step(Do.RELOAD, "then, there:"),
+    )
     CLIENT_CUT_OFF = (
         WARNING,
         VOTES,

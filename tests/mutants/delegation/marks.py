@@ -140,8 +140,8 @@ def flagged_marks_ignored() -> None:
 def marks_stop_queries() -> None:
     """Readers are told DELEGATED."""
 
-    def heeding(real, method, query, views):
+    def heeding(real, method, query, views, *more):
         leases = delegation_checks.in_the_way(query, views)
-        return Execution(Code.DELEGATED, leases, False) if leases else real(method, query, views)
+        return Execution(Code.DELEGATED, leases, False) if leases else real(method, query, views, *more)
 
     wrap(execution.run_query, heeding)

@@ -776,28 +776,31 @@ def client_that_cannot_be_updated(site):
     site.run(Do.REMOVE_CLIENT, "--yes", NAME="client-2")
 
 
-def give_a_type(made, servers, more=""):
+def give_a_type(made, servers, more="", *, restarts=True):
     for server in servers:
         made.types_directory(server).mkdir(0o700, exist_ok=True)
         source = f'import qunfs\ntally = qunfs.ObjectType("tally")\n@tally.update\ndef bump(state): pass\n{more}'
         (file := made.types_directory(server) / "tally.py").write_text(source)
         file.chmod(0o600)
-        restart(made, server)
+        if restarts:
+            restart(made, server)
 
 
-@case("TYPE_MISSING")
+@case("TYPE_MISSING", "RELOAD")
 def server_without_a_type(site):
     give_a_type(site.made, (0, 2, 3))
     yield
-    give_a_type(site.made, [1])
+    give_a_type(site.made, [1], restarts=False)
+    site.run(Do.RELOAD)
 
 
-@case("TYPES_DIFFER")
+@case("TYPES_DIFFER", "RELOAD")
 def two_versions_of_a_type(site):
     give_a_type(site.made, (0, 1))
     give_a_type(site.made, (2, 3), "TOP = 2")
     yield
-    give_a_type(site.made, (2, 3))
+    give_a_type(site.made, (2, 3), restarts=False)
+    site.run(Do.RELOAD)
 
 
 @case("NO_CLIENT_KEYS", level=ONE)
