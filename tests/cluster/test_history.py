@@ -213,7 +213,7 @@ def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
     here = machine("here")
     running = config_updates.add_client(here, "new")
     edit(here, "mode = 0o755", "mode = 0o777")
-    monkeypatch.setattr("qunfs.cli.reload.take_over", lambda _: [successor(running).version])
+    monkeypatch.setattr("qunfs.cli.reload.take_over", lambda _: list(range(successor(running).n)))
     with pytest.raises(LocalError, match="genesis cannot change; restore the file"):
         command("reload", here)
     (here / "cluster.toml").write_text(text_of(running))
