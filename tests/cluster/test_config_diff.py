@@ -36,7 +36,17 @@ def variants(value):
         case Snapshots():
             yield from (Snapshots(schedule=(ScheduleRule(60, 600),)), Snapshots(drops=(DropOrder(2, 0),)))
         case _:
-            others = {"directory", "stamp", "content", "moves", "version", "history", "quorums", "resize"}
+            others = {
+                "directory",
+                "stamp",
+                "content",
+                "ignored_keys",
+                "moves",
+                "version",
+                "history",
+                "quorums",
+                "resize",
+            }
             for name in {field.name for field in fields(value)} - others:
                 yield from (replace(value, **{name: one}) for one in variants(getattr(value, name)))
 

@@ -22,7 +22,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
     connection = Mock(peer=Peer("client", 1), closed=False)
     made = Service.__new__(Service)
     made.registers = Mock()
-    made._is_for_registers = {}
+    made._is_voting = {}
     made.__dict__.update(
         _replica=SimpleNamespace(step=step, changes=bytes, growth=SimpleNamespace(changed=set())),
         _to_throttle=set(),

@@ -27,7 +27,7 @@ def service(done: list[str]) -> Any:
     connection.send.side_effect = lambda _payload: done.append("send")
     made = Service.__new__(Service)
     made.registers = Mock()
-    made._is_for_registers = {}
+    made._is_voting = {}
     made._shunned = {}
     sends = [Send(origin, -1, b"reply"), Send(origin, -1, b"another")]
 
