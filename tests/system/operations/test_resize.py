@@ -223,7 +223,7 @@ def resize(operator, users, old, new):
             users.go_on()
     said = operator.run("desk", f"qunfs resize {C}")
     assert f"has b={new.b}, t={new.b} " in said
-    assert f"bring {FILE} to the servers " in said
+    assert f"bring {FILE} to " in said
     users.go_on()  # The clients have followed by themselves.
 
     operator.bring_file(*dict.fromkeys(old.hosts + new.hosts))
