@@ -60,7 +60,8 @@ def test_an_interruption_leaves_the_rounds_so_far_and_no_empty_file(tmp_path):
 
 
 @pytest.mark.parametrize(("name", "place"), [("json_to", "no/a"), ("json_to", "."), ("plot_to", "f/a"), ("out", "f")])
-def test_a_place_that_cannot_be_written_is_named_before_any_run(tmp_path, name, place):
+def test_a_place_that_cannot_be_written_is_named_before_any_run(tmp_path, monkeypatch, name, place):
+    monkeypatch.setattr(plot, "find_spec", lambda _: True)  # The quick tier does not install matplotlib.
     (tmp_path / "f").touch()
     with pytest.raises(LocalError, match=tmp_path.name), outputs(**{name: str(tmp_path / place)}):
         pass
