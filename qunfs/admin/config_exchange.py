@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from qunfs.admin.health.direct_queries import RequestBatch, keys_here, status_as
-from qunfs.admin.health.replicas import OTHER_RELEASE, ClusterStatus
+from qunfs.admin.health.replicas import OTHER_FILE, OTHER_RELEASE, WRONG_CERTIFICATE, ClusterStatus
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import file_hash, parse, read
 from qunfs.cluster.model import is_upkeep_client
@@ -25,8 +25,7 @@ _FAILURES: Final = {
     Outcome.REFUSED: "the sender is no admin client there",
     Outcome.NOT_STORED: "it cannot be stored there; see the log",
 }
-_UNKNOWN_SENDER: Final = "another cluster.toml"
-_MAY_NEED_PREVIOUS: Final = ("wrong certificate", OTHER_RELEASE)
+_MAY_NEED_PREVIOUS: Final = (WRONG_CERTIFICATE, OTHER_RELEASE)
 """The causes of failed connections to a replica that has yet to accept its new keys, or a new protocol."""
 
 
@@ -60,7 +59,7 @@ def propose(cluster: Cluster, servers: Collection[int], client: str | None = Non
                         behind = {server for server in behind if _needs_only_file(cluster, previous, server)}
                         _send(cluster, previous, keys, admin.name, behind, delivery)
                 # The file itself may be what introduces this admin's keys or rights.
-                if {_UNKNOWN_SENDER, _FAILURES[Outcome.REFUSED]}.isdisjoint(delivery.missing.values()):
+                if {OTHER_FILE, _FAILURES[Outcome.REFUSED]}.isdisjoint(delivery.missing.values()):
                     break
     return delivery
 
@@ -74,6 +73,7 @@ def _needs_only_file(cluster: Cluster, previous: Cluster, server: int) -> bool:
 def _send(new: Cluster, known: Cluster, keys: TlsIdentity, name: str, servers: set[int], delivery: Delivery) -> None:
     """Propose ``new`` to ``servers``, as the file ``known`` describes them, and note the results in ``delivery``."""
     status = status_as(known, keys, range(known.n))  # A program that asked only some would look cut off from the rest.
+    sha256 = file_hash(new.content)
     outcomes = {}
     receivers = []
     for server in servers:
@@ -82,7 +82,7 @@ def _send(new: Cluster, known: Cluster, keys: TlsIdentity, name: str, servers: s
             delivery.missing[server] = status.cause(server) or ""
         elif replica.file_sha256 is None:
             delivery.missing[server] = "its program takes no proposals"
-        elif replica.file_sha256 == file_hash(new.content):
+        elif replica.file_sha256 == sha256:
             outcomes[server] = Outcome.IN_USE
         elif (replica.file_version or 0) >= new.version:
             delivery.missing[server] = f"another file with version {new.version} or later is in use there"

@@ -61,6 +61,8 @@ _REASONS: Final = {reason.value: reason for reason in (SuspicionReason.WRONG_DAT
 
 CLOCK: Final = "clock"
 OTHER_RELEASE: Final = "another release"
+OTHER_FILE: Final = "another cluster.toml"
+WRONG_CERTIFICATE: Final = "wrong certificate"
 SEALED: Final = "sealed"
 CLOSED: Final = "not open yet"
 NO_NAME_SERVICE: Final = "name lookup failed"
@@ -74,8 +76,8 @@ _SIGNS: Final = {
     NO_NAME_SERVICE: [causes.NO_NAME_SERVICE],
     REFUSED: [_CONNECTION_REFUSED],
     TIMED_OUT: [causes.NO_ANSWER, "timed out"],
-    "wrong certificate": [UNKNOWN_CERTIFICATE, causes.OTHER_PEER, causes.STRANGER],
-    "another cluster.toml": [*causes.KEYS_REFUSED],
+    WRONG_CERTIFICATE: [UNKNOWN_CERTIFICATE, causes.OTHER_PEER, causes.STRANGER],
+    OTHER_FILE: [*causes.KEYS_REFUSED],
     OTHER_RELEASE: [causes.OTHER_PROTOCOL],
     "unknown host": [causes.UNKNOWN_HOST],
     "malformed reply": [causes.MALFORMED],
@@ -87,11 +89,11 @@ STEPS: Final[dict[str, Steps]] = {
     TOO_MANY: (note("give some of this client's mounts another client, or use another --client"),),
     REFUSED: (note("nothing listens at that address; start the server there, or see its log"),),
     TIMED_OUT: (note("its host is down or overloaded, its process hangs, or a firewall drops packets"),),
-    "wrong certificate": (
+    WRONG_CERTIFICATE: (
         note("get the newest cluster.toml with qunfs accept", "it has new keys"),
         note("else check what listens on its port"),
     ),
-    "another cluster.toml": (note("run qunfs accept there, unless this client was removed"),),
+    OTHER_FILE: (note("run qunfs accept there, unless this client was removed"),),
     OTHER_RELEASE: (note("it, or this program, is too old for the cluster's protocol"), Step(Do.UPGRADE, "see:")),
     NO_NAME_SERVICE: (note("check this machine's name servers"),),
     "unknown host": (note("check the name in cluster.toml, and the name service"),),
