@@ -10,7 +10,9 @@ from qunfs.objects.codes import COOKIE_MAX, NAME_MAX, SUBDIRECTORIES_MAX, ftype3
 from qunfs.objects.ids import disguised, is_directory, type_of
 from qunfs.objects.invocation import Invocation, Node, Refusal, query
 from qunfs.objects.permissions import READ, SEARCH, allows, require
+from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import (
+    ATTRIBUTES_ROW,
     COOKIE_ROWS,
     DIRECTORY_LINKS,
     DIRECTORY_ROW,
@@ -22,10 +24,13 @@ from qunfs.objects.state import (
     cookie_of,
     entry_key,
     pack_entry,
+    unpack_attributes,
     unpack_entry,
     unpack_header,
 )
 from qunfs.protocol.model.methods import ObjectView
+from qunfs.protocol.model.protocol_numbers import PERMISSION_LEASES
+from qunfs.protocol.model.read_leases import PERMISSIONS
 
 _PAGE_ENTRIES_MAX: Final = 2048
 _PAGE_BYTES_MAX: Final = 256 * 1024
@@ -185,6 +190,20 @@ def parent(call: Invocation) -> int:
     There is no permission check: a user who may move a directory need not be able to search all its ancestors.
     """
     return Directory(call.node(call.only)).header.parent
+
+
+def _permissions_of(view: ObjectView) -> bytes:
+    row = view.get(ATTRIBUTES_ROW)
+    return b"" if row is None else unpack_attributes(row).access
+
+
+@query(PERMISSIONS, version=PERMISSION_LEASES)
+def permissions(call: Invocation) -> bytes:
+    """Return a directory's packed owner, group, mode and ACL.  Its lease keeps only this part of the answer current."""
+    return Directory(call.node(call.only)).attributes.access
+
+
+REGISTRY.permissions_of = _permissions_of
 
 
 @query("dir.readdir", fields(int, int, int, int))

@@ -4,11 +4,12 @@ from collections.abc import Callable
 from typing import Final
 
 from qunfs.protocol.model.methods import Method, MethodBody, Registry
+from qunfs.protocol.model.read_leases import PERMISSIONS
 
 REGISTRY: Final = Registry()
 # These queries earn a read lease, so that a client may repeat their answers from its cache.
 REGISTRY.leased.update(("attr.getattr", "attr.access", "attr.readlink", "attr.contents", "attr.getxattr"))
-REGISTRY.leased.update(("attr.listxattr", "dir.lookup", "dir.find", "dir.readdir"))
+REGISTRY.leased.update(("attr.listxattr", "dir.lookup", "dir.find", "dir.readdir", PERMISSIONS))
 
 
 def register_variant(prefix: str, name: str, wrap: Callable[[MethodBody], MethodBody]) -> None:

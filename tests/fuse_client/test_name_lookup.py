@@ -16,9 +16,13 @@ from qunfs.fuse_client.assembly import assemble
 from qunfs.fuse_client.name_lookup import _SAME_CALL_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
+from qunfs.objects.acl import ACCESS_NAME
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.protocol_numbers import PERMISSION_LEASES
+from qunfs.protocol.model.read_leases import PERMISSIONS
 from tests.fuse_client.cold_mount import OPEN, OWNER, site
+from tests.support.acls import SHARED, encode
 from tests.support.served_namespace import SERVERS, new_core
 
 __all__ = ["site"]
@@ -97,24 +101,22 @@ async def errno_of(request):
     return refused.value.errno
 
 
-async def mode_after_chmod(site, old, new, *, is_listing):
+async def mode_after_chmod(site, old, new):
     """Return the mode that a LOOKUP finds for a busy directory, just after another client's chmod."""
     top = await busy_directory(site, 0)
     await site.other.setattr(OWNER, top, sattr3(mode=old))
     await site.stat(ROOT, b"t")
-    if is_listing:
-        await site.mount.opendir(top, site.user)
     await site.other.setattr(OWNER, top, sattr3(mode=new))
-    return (await site.stat(ROOT, b"t")).st_mode & 0o777
+    return (await site.stat(ROOT, b"t")).st_mode & 0o7777
 
 
 async def test_a_stat_of_a_busy_directory_is_current(site):
-    assert await mode_after_chmod(site, 0o755, 0o700, is_listing=True) == 0o700
+    assert await mode_after_chmod(site, 0o755, 0o700) == 0o700
 
 
 async def test_a_contended_directory_with_a_leased_name_takes_one_query_of_its_attributes(site):
     site.mount._service.is_crowded = lambda _: True
-    assert await mode_after_chmod(site, 0o755, 0o700, is_listing=False) == 0o700
+    assert await mode_after_chmod(site, 0o755, 0o700) == 0o700
     site.core.calls.clear()
     await site.stat(ROOT, b"t")
     assert site.asked() == {"attr.getattr": 1}
@@ -150,26 +152,37 @@ async def test_a_name_is_not_looked_up_only_if_an_exclusive_create_follows(
         assert (await site.mount.lookup(top, b"theirs", site.user)).st_ino == theirs
 
 
-async def test_an_open_notices_a_chmod_of_a_contended_directory_at_once(site, monkeypatch):
+@pytest.mark.parametrize(("old", "new"), [(0o700, 0o600), (0o500, 0o700), (0o700, 0o1700)])
+async def test_a_path_notices_a_chmod_at_once(site, monkeypatch, old, new):
     """The path may go on with ``..``, and then no later request would check the search permission."""
-    site.call = OPEN
-    site.mount._service.is_crowded = lambda _: True
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
-    assert await mode_after_chmod(site, 0o700, 0o600, is_listing=True) == 0o600
+    assert await mode_after_chmod(site, old, new) == new
 
 
-async def test_a_path_notices_a_chmod_at_once(site, monkeypatch):
+async def test_a_path_notices_a_new_acl_at_once(site, monkeypatch):
+    top = await busy_directory(site, 0)
+    await site.other.setxattr(OWNER, top, ACCESS_NAME, encode(SHARED), 0)
+    before = (await site.other.getattr(OWNER, top)).obj_attributes
+    assert await site.mount._service.has_permissions(before)
+    await site.other.removexattr(OWNER, top, ACCESS_NAME)
+    assert (await site.other.getattr(OWNER, top)).obj_attributes.mode == before.mode
+    assert not await site.mount._service.has_permissions(before)
+
+
+@pytest.mark.parametrize(
+    ("protocol", "asked"), [(PERMISSION_LEASES, PERMISSIONS), (PERMISSION_LEASES - 1, "dir.lookup")]
+)
+async def test_a_path_through_a_busy_directory_needs_only_its_permissions(site, monkeypatch, protocol, asked):
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
-    assert await mode_after_chmod(site, 0o700, 0o600, is_listing=False) == 0o600
-
-
-@pytest.mark.parametrize("old", [0o600, 0o500])
-async def test_a_cached_mode_below_a_leased_directory_refuses_nothing(site, monkeypatch, old):
-    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
-    assert await mode_after_chmod(site, old, 0o700, is_listing=True) == 0o700
+    await site.file(await busy_directory(site, 0), b"new")
+    monkeypatch.setattr(site.mount._service, "_protocol", lambda: protocol)
+    site.core.calls.clear()
+    await site.stat(ROOT, b"t")
+    assert site.asked() == {asked: 1}
 
 
 async def test_a_long_listing_of_a_busy_directory_takes_one_more_query(site, monkeypatch):
+    """A real mount answers those for the permissions from their lease."""
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     top = await busy_directory(site, 10)
     await start_listing(site, top)
@@ -178,7 +191,7 @@ async def test_a_long_listing_of_a_busy_directory_takes_one_more_query(site, mon
         await site.file(top, b"new%d" % number)
         await trio.sleep(0.06)
         await site.stat((await site.stat(ROOT, b"t")).st_ino, b"f%d" % number)
-    assert site.asked() == {"dir.readdir": 1}
+    assert site.asked() == {"dir.readdir": 1, PERMISSIONS: 20}
 
 
 async def test_a_listed_name_is_not_used_after_its_object_has_changed(site):
@@ -204,27 +217,9 @@ async def test_a_rename_between_the_names_and_the_attributes_of_a_listing_is_not
     assert await errno_of(site.stat(top, b"f0")) == errno.ENOENT
 
 
-@pytest.mark.parametrize("since", ["a second", "the close", "another thread"])
-async def test_only_an_open_listing_keeps_its_search_permission_and_only_for_a_second(site, since):
-    top = await busy_directory(site, 1)
-    handle = await start_listing(site, top)
-    await site.stat(top, b"f0")
-    await site.other.setattr(OWNER, top, sattr3(mode=0o600))
-    if since == "a second":
-        await trio.sleep(1)
-    elif since == "the close":
-        await site.mount.releasedir(handle)
-    else:
-        site.user.pid += 1
-    assert await errno_of(site.stat(top, b"f0")) == errno.EACCES
-
-
-async def test_a_listing_keeps_no_search_permission_for_an_open(site, monkeypatch):
-    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+async def test_a_listing_loses_its_search_permission_at_once(site):
     top = await busy_directory(site, 1)
     await start_listing(site, top)
     await site.stat(top, b"f0")
     await site.other.setattr(OWNER, top, sattr3(mode=0o600))
-    site.call = OPEN
-    assert (await site.stat(ROOT, b"t")).st_mode & 0o777 == 0o600
     assert await errno_of(site.stat(top, b"f0")) == errno.EACCES

@@ -8,13 +8,12 @@ from qunfs.protocol.model.messages import Type
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import Harness, Process, appending, fetching
-from tests.support.ledgers import SIMULATED, unpack
+from tests.support.ledgers import SIMULATED, unpack, with_read_leases
 
 A, B = 6, 12
 """Their preferred quorum is 0 to 4."""
 ALL = frozenset(range(6))
-LEASED = SIMULATED.copy()
-LEASED.leased.add("ledger.fetch")
+LEASED = with_read_leases(SIMULATED)
 
 
 class Cluster(Harness):

@@ -7,12 +7,12 @@ import pytest
 from qunfs.protocol.client import read_leases as held
 from qunfs.protocol.model.messages import IncarnationsReply, LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.read_leases import TERM_S, precedes
+from qunfs.protocol.model.read_leases import PERMISSIONS, TERM_S, precedes
 from qunfs.protocol.replica import read_leases as granted
 from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.leasing import ALL, A, B, Cluster, Mount
 from tests.support.harness import RIGHTS, Process, appending, fetching
-from tests.support.ledgers import unpack
+from tests.support.ledgers import permissions_at, unpack
 
 
 @pytest.fixture
@@ -181,6 +181,43 @@ def test_a_grant_that_crosses_an_own_update_does_not_outlive_it(cluster, is_over
         mount.lease(A)
     mount.finish(ticket)
     assert mount.cached() is None
+
+
+def permissions(mount, *, asks=False):
+    """Return the permissions of A that the leases show, or None."""
+    if asks:
+        mount.ask(A, method=PERMISSIONS)
+    answer = mount.client.leased_answer(replace(fetching([A]), method=PERMISSIONS), mount.now())
+    mount.go_on()
+    return answer and answer.value
+
+
+@pytest.mark.parametrize("writer", ["writer", "reader"])
+def test_a_lease_on_permissions_lasts_until_they_change(cluster, writer):
+    getattr(cluster, writer).write(A)
+    assert permissions(cluster.reader, asks=True) == permissions_at(1)
+    getattr(cluster, writer).write(A)
+    assert (permissions(cluster.reader), cluster.count("lease_recalls")) == (permissions_at(2), 0)
+    getattr(cluster, writer).write(A)
+    assert permissions(cluster.reader) is None
+    cluster.wait(granted.QUIET_S)
+    assert permissions(cluster.reader, asks=True) == permissions_at(3) != permissions_at(2)
+
+
+def test_a_lease_on_permissions_answers_no_other_query(cluster):
+    assert permissions(cluster.reader, asks=True)
+    cluster.writer.write(A)
+    cluster.reader.ask(A)
+    assert cluster.reader.cached() is None
+
+
+def test_a_change_of_permissions_waits_for_a_reader_that_is_cut_off(cluster):
+    for _ in range(2):
+        cluster.writer.write(A)
+    assert permissions(cluster.reader, asks=True)
+    cluster.reader.deaf_to = ALL
+    cluster.writer.write(A)
+    assert permissions(cluster.reader) is None
 
 
 def test_request_numbers_wrap_around():

@@ -15,6 +15,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import type_of
 from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.model.call import Answer, Call
+from qunfs.protocol.model.read_leases import permissions_id
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.delegations_liars import LeaseLiar
 from tests.simulation.disks import DisksWorld, Forgetful
@@ -40,6 +41,7 @@ from tests.simulation.resizes_servers import Gated, TwoFaced
 from tests.simulation.servers import READ_ONLY, BenignServer
 from tests.simulation.watched import Change
 from tests.simulation.world import Plan, World
+from tests.support import ledgers
 from tests.support.ledgers import unpack
 
 READER: Final = LAST_READER + 1
@@ -94,9 +96,20 @@ class LeasedLedgers(_Checked):
         self.rates["missed recall"] = self.chance.choice((0.05, 0.3, 0.5))
 
     def _make_servers(self) -> None:
-        self.registry = self.registry.copy()
-        self.registry.leased.update(("ledger.fetch", "counter.fetch"))
+        self.registry = ledgers.with_read_leases(self.registry)
         super()._make_servers()
+
+    def _check_lease(self, node: LeasingClient, obj: int, cached: LeasedVersion) -> None:
+        ledger = permissions_id(obj)
+        if ledger not in self.ledgers:
+            super()._check_lease(node, obj, cached)
+            return
+        newest = self.oracles.established[ledger][-1]
+        self.seen["permissions leased through a change"] += cached.version != newest.src.pack()
+        if {answer for answer, _ in cached.answers.values()} != {
+            ledgers.permissions_at(len(self.oracles.entries(ledger)))
+        }:
+            raise Violation(f"stale: {node.address} has permissions of {self.name_of(ledger)} that miss {newest}")
 
     def _grant_rights(self, correct: int) -> None:
         super()._grant_rights(correct)
@@ -114,7 +127,8 @@ class LeasedLedgers(_Checked):
         for server in running:
             server.replica.leases.sweep(self.clock.now)
         reader = self.clients[-1]
-        leased = [obj for obj in usable(reader.client, reader.lease_clock()) if obj in self.ledgers]
+        held = usable(reader.client, reader.lease_clock())
+        leased = [obj for obj in self.ledgers if obj in held or permissions_id(obj) in held]
         if leased and self.more_work() and self.chance_of("missed recall"):
             self._keep_recalls_from(reader, running)
             self.clients[0].submit("append", (self.chance.choice(leased),))

@@ -2,13 +2,14 @@
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.model.call import Call
 from qunfs.protocol.model.messages import LeaseNotice, Type
-from qunfs.protocol.model.read_leases import GRANT
+from qunfs.protocol.model.read_leases import GRANT, PERMISSIONS
 from tests.simulation.clients import ClientNode
 from tests.simulation.delegations_clients import DelegationClient
 from tests.simulation.network import Link
@@ -76,6 +77,14 @@ class LedgerReader(LeasingClient):
             self.submit("fetch", (self.chance.choice(self.world.ledgers),))
         else:
             super().submit_random()
+
+    def ask_queries(self, calls: Sequence[Call]) -> int:
+        """Ask for a ledger's permissions beside some reads.  Only the check of the leases looks at that answer."""
+        if calls[0].method == "ledger.fetch" and len(calls[0].objects) == 1 and self.chance.random() < 0.5:
+            permissions = replace(calls[0], method=PERMISSIONS, large=False)
+            if self.client.leased_answer(permissions, self.lease_clock()) is None:
+                calls = [*calls, permissions]
+        return super().ask_queries(calls)
 
 
 class LeasingMount(DelegationClient, LeasingClient):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.plans import clean, read_leases_plan
-from tests.simulation.read_leases import WORLDS
+from tests.simulation.read_leases import WORLDS, LeasedLedgers
 from tests.simulation.tally import PATHS
 
 
@@ -20,3 +20,4 @@ def test_many_runs_of_each_kind_walk_every_path(kind: int) -> None:
     plans = [read_leases_plan(seed, b) for b, end in ((1, 140), (2, 10)) for seed in range(kind, end, len(WORLDS))]
     total = clean(plans, jobs=2).total
     assert [path for path in PATHS["read-leases"] if not total[path]] == []
+    assert total["permissions leased through a change"] or not issubclass(WORLDS[kind], LeasedLedgers)

@@ -13,6 +13,7 @@ import msgpack
 from qunfs.objects import REGISTRY as PRODUCTION
 from qunfs.protocol.model.methods import MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.operation import Context
+from qunfs.protocol.model.read_leases import PERMISSIONS
 from qunfs.protocol.model.removal import make_final, removed_at
 from tests.support.reference_model import DEAD
 
@@ -82,6 +83,20 @@ def _shown(view: ObjectView) -> list[bytes] | None:
 def _length(view: ObjectView) -> int:
     row = view.get(_LENGTH)
     return 0 if row is None else int(unpack(row))
+
+
+def permissions_at(length: int) -> bytes:
+    """The stand-in for a ledger's permissions.  Every third entry changes them, and every sixth changes them back."""
+    return pack(length // 3 % 2)
+
+
+def with_read_leases(registry: Registry) -> Registry:
+    """A copy of a registry in which ledgers, their permissions and counters earn read leases."""
+    leasing = registry.copy()
+    leasing.permissions_of = lambda view: permissions_at(_length(view))
+    leasing.query(PERMISSIONS)(lambda views, context: permissions_at(_length(views[context.objects[0]])))
+    leasing.leased.update(("ledger.fetch", "counter.fetch", PERMISSIONS))
+    return leasing
 
 
 def _adopt_counter() -> None:

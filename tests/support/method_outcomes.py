@@ -412,6 +412,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "dir.mkdir": lambda tree: _place(tree, directory=True),
     "dir.mknod": lambda tree: (*_place(tree), _mostly([3, 4, 6, 7], range(9)), (1, _mostly(OWNERS, NO_WORDS))),
     "dir.parent": _nothing,
+    "dir.permissions": _nothing,
     "dir.readdir": _page,
     "dir.remove": _removal,
     "dir.rename": _rename,

@@ -17,7 +17,7 @@ from qunfs.protocol.model.call import Answer, Call
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.protocol.model.read_leases import GRANT, LEASES_MAX, TERM_S, precedes
+from qunfs.protocol.model.read_leases import GRANT, LEASES_MAX, TERM_S, leased_id, precedes
 
 _BYTES_MAX: Final = 96 << 20
 _BYTES_PER_ANSWER: Final = 1000
@@ -115,7 +115,7 @@ class HeldLeases:
 
     def keep(self, call: Call, version: bytes, answer: bytes, child: Call | None) -> None:
         """Cache the answer that a query had at an established version, if that version is leased."""
-        obj = call.objects[0][0]
+        obj = leased_id(call.method, call.objects[0][0])
         key = _key_of(call)
         if not self._is_leased(obj, version):
             return
@@ -215,7 +215,7 @@ def _key_of(call: Call) -> tuple[str, bytes, Credentials]:
 
 def cached_answer(call: Call, current: Callable[[int, float], LeasedVersion | None], clock: float) -> Answer | None:
     """Return the present answer to a query on one object, or None if the replicas must be asked."""
-    cached = current(call.objects[0][0], clock)
+    cached = current(leased_id(call.method, call.objects[0][0]), clock)
     entry = None if cached is None else cached.answers.get(_key_of(call))
     if entry is None:
         return None

@@ -147,6 +147,8 @@ class Registry:
         """The object types whose rows a client may read directly if it may act as root."""
         self.leased: Final[set[str]] = set()
         """The names of the queries that earn a read lease.  Those that clients poll for changes should not."""
+        self.permissions_of: Callable[[ObjectView], bytes] | None = None
+        """Function that returns the result of the query ``read_leases.PERMISSIONS`` at this version of a directory."""
         self.ages: Final[dict[str, Callable[[Operation, int], int]]] = {}
         """Map from method name to a function that returns the age of the blocks that an update refers to.
 
@@ -174,6 +176,7 @@ class Registry:
         other.leased.update(self.leased)
         other.ages.update(self.ages)
         other.mirrored.update(self.mirrored)
+        other.permissions_of = self.permissions_of
         other.stays_within = self.stays_within
         other.volume_of = self.volume_of
         other.awaited_row = self.awaited_row

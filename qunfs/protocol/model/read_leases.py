@@ -13,6 +13,18 @@ LEASES_MAX: Final = 1 << 16
 """Maximum number of leases on one connection."""
 GRANT: Final = struct.Struct(f">Q{LT_BYTES}s")
 """One lease in a notice: the object's id and the packed timestamp of its version."""
+PERMISSIONS: Final = "dir.permissions"
+"""The query that earns a lease on only the permissions of a directory."""
+
+
+def permissions_id(obj: int) -> int:
+    """Return the id under which a directory's permissions are leased, or the directory for such an id."""
+    return obj ^ 1 << 63
+
+
+def leased_id(method: str, obj: int) -> int:
+    """Return the id of the lease that a query earns, and under which its answer may be repeated."""
+    return permissions_id(obj) if method == PERMISSIONS else obj
 
 
 def precedes(earlier: int, later: int) -> bool:

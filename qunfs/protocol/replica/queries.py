@@ -22,6 +22,7 @@ from qunfs.protocol.model.lease import belongs_to, with_leases
 from qunfs.protocol.model.messages import HELD_BYTES, Body, QueryItem, ResultParts, rows_digest
 from qunfs.protocol.model.methods import MethodClass, Registry
 from qunfs.protocol.model.operation import NO_ARGUMENT, Code, Operation, parse_operation_untrusted
+from qunfs.protocol.model.read_leases import PERMISSIONS, leased_id
 from qunfs.protocol.replica.admission import (
     ANY_OBJECT,
     RepairRate,
@@ -162,7 +163,7 @@ class Reader:
         # Charge for the full answer, because computing it was just as much work.
         parts.size += len(result.answer) - len(answer)
         if not named and len(objects) == 1 and self._earns_lease(operation.method, execution, histories[0]):
-            parts.leasable.append((objects[0], heads[0]))
+            parts.leasable.append((leased_id(operation.method, objects[0]), heads[0]))
         onward = None
         if method.follow is not None and execution.code is _OK:
             target = method.follow(execution.answer)
@@ -205,9 +206,12 @@ class Reader:
         return obj, shown, head.packed_src, result.code, result.answer
 
     def _earns_lease(self, method: str, execution: Execution, history: ReplicaHistory) -> bool:
-        """Return whether a permitted query earns a read lease.  One on an id that is not in use does not."""
-        is_answered = execution.code is _OK or (execution.code is Code.FAILED and history is not ZERO_HISTORY)
-        return is_answered and method in self._registry.leased
+        """Return whether a permitted query earns a read lease.  One on an id that is not in use does not.
+
+        Nor does one for the permissions of what is no directory, since the lease's id could be another object's.
+        """
+        has_failed_in_use = execution.code is Code.FAILED and history is not ZERO_HISTORY and method != PERMISSIONS
+        return (execution.code is _OK or has_failed_in_use) and method in self._registry.leased
 
     def _may_have_unused(self, client: int, now: float) -> bool:
         """Return whether a client may get MACs for objects with no history.

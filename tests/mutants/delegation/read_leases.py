@@ -6,8 +6,10 @@ from qunfs.protocol.client import read_leases as held
 from qunfs.protocol.client.read_leases import HeldLeases
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.quorum import ThresholdQuorums
-from qunfs.protocol.model.read_leases import HONOURED_S
+from qunfs.protocol.model.read_leases import HONOURED_S, permissions_id
+from qunfs.protocol.replica import permission_leases
 from qunfs.protocol.replica.admission import running_since
+from qunfs.protocol.replica.delegation_checks import writing_back
 from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _exceed_shared_burst, _Reader
 from qunfs.protocol.replica.replica_rebuild import Rebuild
 from qunfs.protocol.replica.startup import Startup
@@ -16,6 +18,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 RULES = "docs/internals/leases.md, rules"
+PERMISSIONS = "docs/internals/leases.md, permissions"
 REPLICA = "qunfs/protocol/replica/read_leases.py"
 TESTS = "tests/protocol/test_read_leases.py::test_"
 QUEUED = "tests/client/delegation/test_read_leases.py::test_"
@@ -164,6 +167,38 @@ def write_back_marks_are_ignored() -> None:
 def own_queue_is_ignored() -> None:
     """A mount misses its queued update."""
     replace(CachingClient.read_lease, Client.read_lease)
+
+
+@mutant("new permissions are recalled", PERMISSIONS, f"{TESTS}a_lease_on_permissions_lasts_until_they_change[writer]")
+def permissions_are_never_recalled() -> None:
+    """Paths lead through a directory that has been closed."""
+    returns(permission_leases.keeps_permissions, True)
+
+
+@mutant("other changes recall no permissions", PERMISSIONS, f"{TESTS}a_lease_on_permissions_lasts_until_they_change")
+def permissions_are_always_recalled() -> None:
+    """Each path through a busy directory costs a query."""
+    returns(permission_leases.keeps_permissions, False)
+
+
+@mutant(
+    "write-back ends leases on permissions",
+    PERMISSIONS,
+    f"{QUEUED}a_write_back_lease_on_a_directory_ends_the_lease_on_its_permissions",
+)
+def leased_permissions_ignore_write_back() -> None:
+    """A reader misses a queued chmod."""
+    returns(writing_back, b"", inside=permission_leases._promised)
+
+
+@mutant(
+    "no leased permissions beside own queued updates",
+    PERMISSIONS,
+    f"{QUEUED}a_mount_s_queued_update_hides_its_own_lease_on_permissions",
+)
+def leased_permissions_ignore_the_own_queue() -> None:
+    """A mount misses its queued chmod."""
+    returns(permissions_id, 0, inside=CachingClient.read_lease)
 
 
 @mutant("answers are cached for each user", REPLICA, f"{TESTS}an_answer_serves_only_its_own_user")

@@ -2,14 +2,18 @@
 
 from qunfs.client.vfs import leased_answers
 from qunfs.fuse_client import directories, name_lookup
-from qunfs.nfs.types import fattr3
+from qunfs.nfs.attributes import AttributeProcedures
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import returns, wrap
+from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/file-layer.md, reading"
 NAMES = "docs/internals/file-layer.md, names that the kernel has cached"
 LOOKUPS = "tests/fuse_client/test_name_lookup.py::test_"
 TESTS = "tests/client/vfs/test_leased_answers.py::test_"
+
+
+async def _always(*_) -> bool:
+    return True
 
 
 @mutant("only a gapless listing proves absence", WHERE, f"{TESTS}only_pages_without_a_gap_prove_a_name_absent")
@@ -30,16 +34,16 @@ def leased_names_serve_every_user() -> None:
     wrap(leased_answers.view_of, lambda real, obj, cached, _: real(obj, cached, next(iter(cached.answers))[2]))
 
 
-@mutant("only a listing spares the query of a busy directory", NAMES, f"{LOOKUPS}a_path_notices_a_chmod_at_once")
+@mutant("a path needs current permissions", NAMES, f"{LOOKUPS}a_path_notices_a_chmod_at_once")
 def leased_names_take_any_cached_mode() -> None:
-    """After another mount has closed a directory, its delegated files can be opened for a second."""
-    returns(directories.Directories.opened_by, True, inside=name_lookup.NameLookup._from_parent)
+    """After another mount has closed a directory, paths lead through it for a second."""
+    replace(AttributeProcedures.has_permissions, _always, inside=name_lookup.NameLookup._from_parent)
 
 
-@mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")
-def leased_names_take_modes_that_refuse() -> None:
-    """An open fails with EACCES after another mount has granted the right."""
-    returns(fattr3.granted_to, 0o7, inside=name_lookup.NameLookup._from_parent)
+@mutant("a listing needs current permissions", NAMES, f"{LOOKUPS}a_listing_loses_its_search_permission_at_once")
+def listings_keep_their_permissions() -> None:
+    """After another mount has closed a directory, a program that lists it still finds its entries."""
+    replace(AttributeProcedures.has_permissions, _always, inside=directories.Directories.leased_entry)
 
 
 @mutant("a stat gets current attributes", NAMES, f"{LOOKUPS}a_stat_of_a_busy_directory_is_current")

@@ -117,6 +117,7 @@ def _methods():
         "dir.find": (INSIDE, top, b"file"),
         "dir.lookup": (INSIDE, top, b"file"),
         "dir.parent": (INSIDE, top, None),
+        "dir.permissions": (INSIDE, top, None),
         "dir.readdir": (INSIDE, top, (0, 100, 10_000, 0)),
         "fsck.attach": (UNCONFINED, (PLAIN_DIR, FILE), (PLAIN_DIR, FILE, ctime, None)),
         "fsck.end": (UNCONFINED, file, None),

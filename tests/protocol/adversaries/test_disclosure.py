@@ -109,6 +109,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "load.begin": ((ROOT,), TAG),
         "attr.access": (one, 63),
         "attr.removed": (one, None),
+        "dir.permissions": (one, None),
         "volume.make": (one, None),
         "attr.verify": (one, bytes(8)),
         "attr.setattr": (one, (plain, None)),
