@@ -87,6 +87,13 @@ class Outputs:
         elif self._json_to and (is_final or _is_replaceable(Path(self._json_to))):
             write(Path(self._json_to), json_format.as_text(document), is_told=is_final)
 
+    def finish_early(self, rows: Sequence[Row], missed: Sequence[str]) -> None:
+        """After an interruption, save the runs that have finished, and print their tables."""
+        self.save(rows, missed)
+        if self._json_to != "-" and (lines := summarize(rows)):
+            self._view.clear()
+            print_report(tables.report(lines, missed))
+
     def finish(self, rows: Sequence[Row], missed: Sequence[str]) -> None:
         """Write all files, and print the tables, or only the warnings if the JSON goes to standard output."""
         if not (lines := summarize(rows)):

@@ -11,7 +11,7 @@ from qunfs.protocol.model.errors import LocalError
 lazy from qunfs.bench.measure.origin import finished, this_origin
 lazy from qunfs.bench.measure.scheduler import Group, Plan, Scheduler
 lazy from qunfs.bench.rows import Row
-lazy from qunfs.bench.system import interruptible
+lazy from qunfs.bench.system import Interrupted, interruptible
 
 
 def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None = None, name: str = "") -> list[Row]:
@@ -33,7 +33,11 @@ def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None
         scheduler: Scheduler = Scheduler(
             this_origin(), plan, access, view, lambda: outputs.save(rows(), scheduler.missed)
         )
-        scheduler.measure(groups)
+        try:
+            scheduler.measure(groups)
+        except Interrupted:
+            outputs.finish_early(rows(), scheduler.missed)
+            raise
         if not scheduler.rows:
             raise LocalError("nothing was measured: make the runs longer, so that the faults can strike")
         outputs.finish(rows(), scheduler.missed)

@@ -3,6 +3,7 @@
 import csv
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -53,6 +54,22 @@ def test_an_interruption_ends_the_command_and_its_children(place, tmp_path):
         child.send_signal(signal.SIGINT)
         assert child.wait(TIMEOUT_S) == 130
     assert not processes.wait_gone([pid], TIMEOUT_S)
+
+
+def test_an_interruption_shows_and_saves_the_levels_that_have_finished(place, tmp_path):
+    # The runs are those of the plain directory, of b=0 and of b=1.  The last one never ends.
+    command = "touch f; cd $OLDPWD; echo >>runs; [ $(wc -l <runs) -lt 3 ] || sleep 1000"
+    words = [*QUNFS, "bench", "compare", "-b0,1", "--under", "healthy", "--run", command, "--in", place]
+    runs = tmp_path / "runs"
+    with subprocess.Popen(words, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as child:
+        try:
+            eventually(lambda: runs.exists() and runs.read_text() == "\n" * 3)
+        finally:
+            child.send_signal(signal.SIGINT)
+        table, _ = child.communicate(timeout=TIMEOUT_S)
+    assert (child.returncode, set(re.findall(r"(?m)^b=\d", table))) == (130, {"b=0"})
+    saved = json.loads((tmp_path / "bench-results/levels.json").read_text())
+    assert [one["b"] for one in saved["results"]] == [0]
 
 
 def test_unlike_clusters_share_a_table_that_counts_their_dead_servers(place, tmp_path):

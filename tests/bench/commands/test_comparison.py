@@ -66,6 +66,12 @@ def test_without_postmark_and_a_healthy_level_only_longer_runs_of_counters_remai
     assert ({type(job) for job in jobs}, [cell.fault for cell in cells]) == ({Counter}, [Fault.DEAD])
 
 
+def test_quick_does_what_its_help_says(planned):
+    (quick_groups, quick), (full_groups, full) = planned("-b 0 --quick"), planned("-b 0")
+    small, large = (groups[0][0][0] for groups in (quick_groups, full_groups))
+    assert (quick.rounds, small.transactions < large.transactions, quick.slices_s < full.slices_s) == (1, True, True)
+
+
 def test_repeat_lengthens_the_slices_and_lifts_the_time_limit(planned):
     (_, quick), (_, repeated) = planned("-b 0,1 --quick"), planned("-b 0,1 --quick --repeat 3")
     assert (quick.seconds_max, repeated.seconds_max, repeated.slices_s) == (120, float("inf"), 3 * quick.slices_s)
