@@ -14,7 +14,7 @@ from qunfs.host import deaths, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import ASYNC
 from tests.support.commands import here, run_here
-from tests.support.programs import eventually
+from tests.support.programs import eventually, said
 
 pytestmark = pytest.mark.full
 
@@ -43,6 +43,16 @@ def test_a_container_notices_a_server_whose_record_is_gone(made):
     shutil.rmtree(made.run_directory)
     command = ["unshare", "--pid", "--fork", "--mount-proc", *QUNFS, "down", made.directory]
     assert subprocess.run(command, check=False, timeout=120).returncode == 1
+
+
+def test_the_report_names_each_kind_of_daemon_that_ran(tmp_path):
+    made = qunfs.create_cluster(tmp_path / "c", b=0, contents="replicated")
+    try:
+        qunfs.start_cluster(made, durability="async")
+    finally:
+        reports = [said("down", made.directory) for _ in range(2)]
+    kinds = ("upkeep", "block server", "1 replica")
+    assert [[kind for kind in kinds if kind in report] for report in reports] == [[*kinds], []]
 
 
 def test_a_stop_after_a_move_is_no_death(made):
