@@ -4,11 +4,12 @@ Only the *writer*, the mount or NFS server that has the folder, can sync.  A ver
 ``SYNCED``, or if the folder's record has a mark that covers it (power_cuts.py).  The writer raises its mark every half
 minute anyway.  To get that sooner, the renaming client puts the version's number into a register that the writer polls.
 
-A folder without a recorded mark has not been mounted since a dump was loaded or keys were changed, or it is a
-benchmark's.  Nothing can be learnt of it, so its files may be renamed.
+A loaded dump or a change of keys leaves a folder without a recorded mark until a writer records it again, and a
+benchmark's never has one.  Then only the flag shows that a version is synced.
 """
 
 import logging
+import uuid
 from contextlib import suppress
 from typing import Final
 
@@ -55,19 +56,19 @@ class RemoteSyncs:
         version = file.generation
         deadline = trio.current_time() + WAIT_S
         pause = 0.0
-        while not is_known_synced(version, 0, ()) and (record := await self._record_of(file)):
-            cuts = [PowerCut(*cut) for cut in record.cuts or ()]
-            # A mount of protocol 18 lists no cuts, and publishes no mark for its last sync.
-            was_unmounted = record.cuts is None and record.is_unmounted
-            if not record.mark or was_unmounted or is_known_synced(version, record.mark, cuts):
+        while not is_known_synced(version, 0, ()):
+            record = await self._record_of(file)
+            mark = record.mark if record else 0
+            cuts = [PowerCut(*cut) for cut in record.cuts or ()] if record else []
+            if is_known_synced(version, mark, cuts) or (record and _has_ended_in_protocol_18(record)):
                 break
             if trio.current_time() > deadline:
-                self._silent[file.store] = record.mark
+                self._silent[file.store] = mark
             if any(cut.may_lack(version) for cut in cuts):
-                return _refuse(obj, record, "a power cut may have lost its bytes", "check and sync it there")
-            if record.is_unmounted or self._silent.get(file.store) == record.mark:
-                return _refuse(obj, record, "it is not known to be synced", "mount that folder again")
-            if not pause:
+                return _refuse(file, record, "a power cut may have lost its bytes", "check and sync it there")
+            if (record and record.is_unmounted) or self._silent.get(file.store) == mark:
+                return _refuse(file, record, "it is not known to be synced", "mount that folder again")
+            if record and not pause:
                 await self._ask(who, obj, file.store, record.client, version)
             pause = _longer(pause)
             with may_give_up():
@@ -114,6 +115,12 @@ def _longer(pause: float) -> float:
     return min(_PAUSE_MIN_S + 1.5 * pause, _PAUSE_MAX_S)
 
 
-def _refuse(obj: int, record: FolderRecord, cause: str, remedy: str) -> bool:
-    log.error("object %x cannot replace another file: %s in %s; %s", obj, cause, record.described(), remedy)
+def _has_ended_in_protocol_18(record: FolderRecord) -> bool:
+    """Return whether such a mount was unmounted.  It lists no cuts, and publishes no mark for its last sync."""
+    return record.cuts is None and record.is_unmounted and not record.is_carried
+
+
+def _refuse(file: fattr3, record: FolderRecord | None, cause: str, remedy: str) -> bool:
+    folder = record.described() if record else f"the contents folder with the store id {uuid.UUID(bytes=file.store)}"
+    log.error("object %x cannot replace another file: %s in %s; %s", file.fileid, cause, folder, remedy)
     return False

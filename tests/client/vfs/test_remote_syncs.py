@@ -34,6 +34,7 @@ RECORD = FolderRecord(
     is_unmounted=False,
     cuts=[],
 )
+CARRIED = {"machine": "", "mark": 0, "is_unmounted": True}
 
 
 class Registers(dict):
@@ -96,8 +97,8 @@ async def fsync(m, obj):
 @pytest.mark.parametrize(
     ("record", "cut_at", "may"),
     [
-        pytest.param(None, None, True, id="no record"),
-        pytest.param({"mark": 0}, None, True, id="a record from a dump"),
+        pytest.param(CARRIED, None, False, id="a record from a dump"),
+        pytest.param(CARRIED | {"cuts": None}, None, False, id="the previous release's record from a dump"),
         pytest.param({"mark": 2}, None, True, id="at the mark"),
         pytest.param({"mark": 9}, 2, True, id="synced before a power cut"),
         pytest.param({"mark": 9}, 1, False, id="a higher mark after a power cut"),
@@ -107,8 +108,7 @@ async def fsync(m, obj):
 )
 async def test_a_record_that_decides_causes_no_wait(pair, record, cut_at, may):
     assert number_of(pair.version) == 2
-    if record is not None:
-        await pair.publish(**{"cuts": [(run_of(pair.version), cut_at)] if cut_at else []} | record)
+    await pair.publish(**{"cuts": [(run_of(pair.version), cut_at)] if cut_at else []} | record)
     assert await pair.outcome() == (may, 0)
 
 
@@ -126,7 +126,7 @@ async def test_only_the_last_writer_s_record_counts(pair, marks, may):
     clients = {name: SimpleNamespace(name=name, index=volume, volume=volume) for name, volume in volumes.items()}
     pair.registers.cluster = SimpleNamespace(clients=list(clients.values()), client=clients.get)
     file = SimpleNamespace(
-        size=1, store=pair.store.identity, generation=pair.version, extension=SimpleNamespace(volume=8)
+        fileid=1, size=1, store=pair.store.identity, generation=pair.version, extension=SimpleNamespace(volume=8)
     )
     service = SimpleNamespace(getattr=AsyncMock(return_value=SimpleNamespace(obj_attributes=file)))
     pair.syncs = RemoteSyncs(pair.core, service)
@@ -177,6 +177,13 @@ async def test_a_silent_writer_is_awaited_once_until_it_is_back(pair):
     assert await pair.outcome() == (False, pytest.approx(WAIT_S, abs=1))
 
 
+async def test_a_folder_without_a_record_protects_the_target_until_it_is_mounted(pair):
+    assert await pair.outcome() == (False, pytest.approx(WAIT_S, abs=1))
+    assert await pair.outcome() == (False, 0)
+    await pair.publish(mark=2)
+    assert await pair.outcome() == (True, 0)
+
+
 async def test_a_killed_program_stops_waiting(pair):
     async def wait():
         with pytest.raises(OperationGivenUp):
@@ -221,15 +228,20 @@ async def test_a_number_that_this_run_has_not_used(pair, nursery, wanted, mark):
     assert pair.store.cuts.mark == mark
 
 
-async def test_a_mark_that_could_not_be_published_is_sent_again(pair, nursery, monkeypatch):
-    attempts = AsyncMock(side_effect=[None, None, None, True])
+async def test_a_mark_is_sent_again_after_a_failure_and_with_new_keys(pair, nursery, monkeypatch):
+    attempts = AsyncMock(side_effect=[None, None, None, True, True])
     monkeypatch.setattr(folder_record, "exchange_or_log", attempts)
-    core = SimpleNamespace(principal=SimpleNamespace(rights="rw"), cluster=SimpleNamespace(replicates_contents=False))
+    principal = SimpleNamespace(rights="rw", certificate_der=b"old")
+    core = SimpleNamespace(principal=principal, cluster=SimpleNamespace(replicates_contents=False))
     recorder = folder_record.FolderRecorder(core, pair.store, nursery, 0)
+    nursery.start_soon(recorder.keep_valid)
     for _ in range(2):
         await recorder.update()
     await trio.sleep(10 * folder_record.RETRY_S)
     assert attempts.call_count == 4
+    principal.certificate_der = b"new"
+    await trio.sleep(10 * folder_record.RETRY_S)
+    assert attempts.call_count == 5
 
 
 @pytest.mark.waiting_clock
