@@ -242,10 +242,14 @@ async def test_a_lock_passes_on_after_a_chmod_or_chown_and_the_removal(site, clo
     b = site()
     obj = await a.create(mode=0o600)
     assert await a.take(lock(obj))
+    only_as(a, ALICE)  # The holder's client cannot fall back on the new owner or on root.
     assert not (await b.service.setattr(SUPERUSER, obj, change)).status
     await remove(b)
     await trio.sleep(2 * IDLE_S)
     assert not await b.take(lock(obj), BOB)
+    with trio.move_on_after(3 * SILENCE_S):
+        await b.take(lock(obj), BOB, wait=True)
+    assert (len(a.locker.held()), len(b.locker.held())) == (1, 0)
     if dies:
         a.link.is_up = False
     else:
