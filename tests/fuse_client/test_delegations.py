@@ -236,7 +236,7 @@ def test_writeback_queues_what_cannot_leak(write_back_mount):
         assert write_back_mount.unsent() == 1
 
 
-@pytest.mark.parametrize(("mode", "data"), [(0o644, b"12345"), (0o600, b"12345"), (0o600, b"")])
+@pytest.mark.parametrize(("mode", "data"), [(0o644, b"12345"), (0o600, b"")], ids=["shared", "empty"])
 def test_by_default_times_hold_when_the_call_returns(default, replicas, mode, data):
     path = default.delegated() / "f"
     with open(os.open(path, os.O_WRONLY | os.O_CREAT, mode), "wb", buffering=0) as file:
@@ -247,18 +247,30 @@ def test_by_default_times_hold_when_the_call_returns(default, replicas, mode, da
     assert not default.journal.exists()
 
 
-def test_a_close_keeps_the_times_that_another_mount_has_set_last(default, other):
-    path = default.delegated() / "f"
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
-        file.write(b"12345")
-        os.utime(file.fileno(), ns=(1, 2))
-        os.utime(other.view(path), ns=(3, TIME_NS))
-    seen = other.view(path).stat()
-    assert (seen.st_size, seen.st_atime_ns, seen.st_mtime_ns) == (5, 3, TIME_NS)
+@pytest.mark.parametrize("end", [lambda file: file.close(), lambda file: os.fchmod(file.fileno(), 0o640)])
+def test_the_times_of_a_new_private_file_travel_with_its_size(default, replicas, end):
+    """These are tar's calls.  A SETATTR for each would cost two more round trips."""
+    here = default.delegated()
+
+    def waits():
+        path = here / str(len(names(here)))
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
+            file.write(b"12345")
+            os.utime(file.fileno(), ns=(1, TIME_NS))
+            os.fchown(file.fileno(), os.getuid(), os.getgid())
+            shown = os.fstat(file.fileno())
+            size = replicas.view(path).stat().st_size
+            end(file)
+            for seen in (shown, replicas.view(path).stat()):
+                assert (seen.st_size, seen.st_atime_ns, seen.st_mtime_ns) == (5, 1, TIME_NS)
+        return size == 0
+
+    eventually(waits)
+    assert not default.journal.exists()
 
 
-@pytest.mark.parametrize(("mode", "uid"), [(0o600, 7), (0o600, 0), (0o644, 0), (0o4700, 0)])
-def test_every_chown_gives_a_new_ctime(default, replicas, mode, uid):
+@pytest.mark.parametrize(("mode", "uid"), [(0o600, 7), (0o644, 0), (0o4700, 0)], ids=["owner", "shared", "set-id"])
+def test_other_chowns_are_sent(default, replicas, mode, uid):
     path = default.delegated() / "f"
     path.touch(mode)
     before = replicas.view(path).stat()
