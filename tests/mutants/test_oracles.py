@@ -237,6 +237,7 @@ def test_the_oracles_of_mirrors_notice(name: str, why: str) -> None:
         ("restarts_forget_terms", 4),
         ("write_back_marks_are_ignored", 13),
         ("own_queue_is_ignored", 18),
+        ("permissions_are_never_recalled", 0),
     ],
 )
 def test_the_oracles_of_read_leases_notice(name: str, seed: int) -> None:

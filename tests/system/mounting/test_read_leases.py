@@ -11,6 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -101,7 +102,7 @@ def site():
 
 @pytest.fixture(scope="module")
 def writer(site):
-    with site.mount("nodeleg") as (path, _):
+    with site.mount("nodeleg,allow_other") as (path, _):
         yield path
 
 
@@ -225,6 +226,41 @@ def test_a_leased_parent_does_not_keep_a_directory_s_old_mode(site, writer):
         assert (
             subprocess.check_output(["cat", reader / name / "other", reader / name / "a/f"], user=1001) == b"otherold"
         )
+
+
+def test_paths_through_a_busy_directory_take_no_query_and_obey_a_chmod_at_once(site, writer):
+    """Only the kernel checks the way to ``a/..``.  The attributes do not expire, so only a recall can tell it."""
+    name = filled(writer)
+    busy = writer / name / "a"
+    os.chown(busy, 1000, 1000)
+    numbers = count()
+
+    def after_a_create(read):
+        (busy / str(next(numbers))).touch()
+        read()
+
+    def check_path():
+        read = partial(os.stat, reader / name / "a/../other")
+        site.until_leased(pid, partial(after_a_create, read))
+        busy.chmod(0o600)
+        with refused(errno.EACCES):
+            read()
+        busy.chmod(0o700)
+        read()
+
+    def check_listing():
+        descriptor = os.open(reader / name / "a", os.O_RDONLY)
+        read = partial(os.stat, "f", dir_fd=descriptor)
+        with os.scandir(descriptor) as listing:
+            next(listing)
+            site.until_leased(pid, partial(after_a_create, read))
+            busy.chmod(0o600)
+            with refused(errno.EACCES):
+                read()
+
+    with site.mount("allow_other,attr_timeout=3600") as (reader, pid):
+        as_user(1000, check_path)
+        as_user(1000, check_listing)
 
 
 @pytest.mark.full
