@@ -14,7 +14,7 @@ import trio
 
 from qunfs.admin.config_following import follow_file
 from qunfs.admin.health.status_queries import status_through
-from qunfs.api.clusters import as_cluster
+from qunfs.api.arguments import as_cluster
 from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, ids_of, register
 from qunfs.api.own_types.invocation import Invocation
 from qunfs.api.own_types.object_type import MethodError, State, UserDefinedMethod

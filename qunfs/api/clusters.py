@@ -7,6 +7,7 @@ from typing import Literal
 
 from qunfs.admin.server_start import has_lost_data, start
 from qunfs.admin.servers import of_this_machine, start_upkeep, stop_here
+from qunfs.api.arguments import as_cluster
 from qunfs.api.own_types.installed import install
 from qunfs.api.own_types.object_type import ObjectType
 from qunfs.base.formatting import quoted
@@ -17,13 +18,6 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.supervisor import require_running
 
 log = logging.getLogger(__name__)
-
-
-def as_cluster(given: object) -> Cluster:
-    """Return ``given`` if it is a Cluster.  Raise TypeError for anything else, such as a cluster's directory."""
-    if not isinstance(given, Cluster):
-        raise TypeError(f"{given!r} is not a Cluster: get one with qunfs.load_cluster(directory)")
-    return given
 
 
 def start_cluster(

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from qunfs.admin.config_following import follow_file
-from qunfs.api.clusters import as_cluster
+from qunfs.api.arguments import as_cluster
 from qunfs.client.driver import registers
 from qunfs.cluster import Cluster
 from qunfs.registers.variants import Variant

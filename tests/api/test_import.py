@@ -31,6 +31,13 @@ def test_no_name_needs_fuse_or_the_parser_of_commands():
     assert not loaded & {"pyfuse3", "typer", "rich", "matplotlib"}
 
 
+@pytest.mark.full
+def test_a_client_loads_neither_the_code_of_mounts_nor_that_which_starts_servers():
+    loaded = loaded_by("from qunfs import connect, load_cluster, open_registers")
+    assert "qunfs.api.client" in loaded
+    assert not loaded & {"qunfs.client.delegation", "qunfs.client.blocks", "qunfs.admin.servers", "qunfs.server"}
+
+
 def test_no_name_hides_a_module():
     assert not set(qunfs.__all__) & {module.name for module in pkgutil.iter_modules(qunfs.__path__)}
 

@@ -11,23 +11,25 @@ benchmark's never has one.  Then only the flag shows that a version is synced.
 import logging
 import uuid
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from qunfs.client.driver.client import QuClient
 from qunfs.client.vfs.cheap_lock import may_give_up
-from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.content_versions import SYNCED, number_of
 from qunfs.client.vfs.folder_registers import FolderRecord, newest_record, read_wanted_mark, write_wanted_mark
 from qunfs.client.vfs.power_cuts import PowerCut, is_known_synced
 from qunfs.client.vfs.sync_tracker import CHECKPOINT_S
-from qunfs.client.vfs.write_back import WriteBack
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.operation import Credentials
+
+if TYPE_CHECKING:  # Programs that use the Python API only wait, and should not have to load a mount's file layer.
+    from qunfs.client.vfs.content_store import ContentStore
+    from qunfs.client.vfs.write_back import WriteBack
 
 log = logging.getLogger(__name__)
 
