@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from qunfs.objects.own_type_ids import FIRST_OWN
 from qunfs.protocol.client import read_leases as held
 from qunfs.protocol.model.messages import IncarnationsReply, LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.read_leases import PERMISSIONS, TERM_S, precedes
+from qunfs.protocol.model.read_leases import PERMISSIONS, TERM_S, permissions_id, precedes
 from qunfs.protocol.replica import read_leases as granted
 from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.leasing import ALL, A, B, Cluster, Mount
@@ -209,6 +210,16 @@ def test_a_lease_on_permissions_answers_no_other_query(cluster):
     cluster.writer.write(A)
     cluster.reader.ask(A)
     assert cluster.reader.cached() is None
+
+
+def test_an_object_whose_id_is_that_of_a_lease_on_permissions_has_none(cluster):
+    """The id of a user-defined object is such a one, and its rows must not be parsed as a directory's."""
+    file = permissions_id(FIRST_OWN + A)
+    cluster.reader.write(file)
+    cluster.reader.lease(file)
+    for _ in range(3):
+        cluster.writer.write(FIRST_OWN + A)
+    assert cluster.count("lease_recalls") == 0
 
 
 def test_a_change_of_permissions_waits_for_a_reader_that_is_cut_off(cluster):
