@@ -110,7 +110,22 @@ async def mode_after_chmod(site, old, new):
     return (await site.stat(ROOT, b"t")).st_mode & 0o7777
 
 
+async def test_a_stat_that_passes_a_busy_directory_gets_its_current_times(site, monkeypatch):
+    """The path may end in ``.``."""
+    monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    top = await busy_directory(site, 0)
+    await site.other.setattr(OWNER, top, sattr3(mtime=7))
+    assert (await site.stat(ROOT, b"t")).st_mtime_ns == 7
+
+
 async def test_a_stat_of_a_busy_directory_is_current(site):
+    top = await busy_directory(site, 1)
+    await start_listing(site, top)
+    await site.other.setattr(OWNER, top, sattr3(mtime=7))
+    assert (await site.stat(ROOT, b"t")).st_mtime_ns == 7
+
+
+async def test_a_chmod_of_a_busy_directory_shows_at_once(site):
     assert await mode_after_chmod(site, 0o755, 0o700) == 0o700
 
 
@@ -156,6 +171,7 @@ async def test_a_name_is_not_looked_up_only_if_an_exclusive_create_follows(
 async def test_a_path_notices_a_chmod_at_once(site, monkeypatch, old, new):
     """The path may go on with ``..``, and then no later request would check the search permission."""
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
+    site.call = OPEN
     assert await mode_after_chmod(site, old, new) == new
 
 
@@ -176,6 +192,7 @@ async def test_a_path_through_a_busy_directory_needs_only_its_permissions(site, 
     monkeypatch.setattr(name_lookup, "is_of_inner_name", lambda _: True)
     await site.file(await busy_directory(site, 0), b"new")
     monkeypatch.setattr(site.mount._service, "_protocol", lambda: protocol)
+    site.call = OPEN
     site.core.calls.clear()
     await site.stat(ROOT, b"t")
     assert site.asked() == {asked: 1}

@@ -46,6 +46,14 @@ def listings_keep_their_permissions() -> None:
     replace(AttributeProcedures.has_permissions, _always, inside=directories.Directories.leased_entry)
 
 
+@mutant(
+    "a stat passes by no cached times", NAMES, f"{LOOKUPS}a_stat_that_passes_a_busy_directory_gets_its_current_times"
+)
+def any_call_passes_by_cached_attributes() -> None:
+    """A stat of ``DIR/.`` misses the latest change."""
+    returns(directories.Directories.opened_by, True, inside=name_lookup.NameLookup._from_parent)
+
+
 @mutant("a stat gets current attributes", NAMES, f"{LOOKUPS}a_stat_of_a_busy_directory_is_current")
 def last_names_take_recent_attributes() -> None:
     """A stat misses the latest change of a directory."""

@@ -233,6 +233,7 @@ def test_paths_through_a_busy_directory_take_no_query_and_obey_a_chmod_at_once(s
     name = filled(writer)
     busy = writer / name / "a"
     os.chown(busy, 1000, 1000)
+    (writer / name / "link").symlink_to("other")
     numbers = count()
 
     def after_a_create(read):
@@ -240,7 +241,7 @@ def test_paths_through_a_busy_directory_take_no_query_and_obey_a_chmod_at_once(s
         read()
 
     def check_path():
-        read = partial(os.stat, reader / name / "a/../other")
+        read = partial(os.readlink, reader / name / "a/../link")
         site.until_leased(pid, partial(after_a_create, read))
         busy.chmod(0o600)
         with refused(errno.EACCES):
