@@ -127,10 +127,11 @@ def test_it_takes_no_round_trip_but_the_truncation_itself(frozen, namespace):
     def calls(flags):
         before = Counter(namespace.calls())
         os.close(os.open(frozen.path / "f", flags))
-        return (Counter(namespace.calls()) - before).total()
+        return Counter(namespace.calls()) - before
 
     (frozen.path / "f").write_bytes(b"old")
-    assert [calls(os.O_WRONLY | os.O_TRUNC) - calls(os.O_WRONLY) for _ in range(3)] == [1, 1, 1]
+    for _ in range(3):
+        assert calls(os.O_WRONLY | os.O_TRUNC) == calls(os.O_WRONLY) + Counter(["attr.setattr"])
 
 
 def test_it_fails_if_the_mount_is_killed_before_the_file_is_empty(mounter, namespace):
