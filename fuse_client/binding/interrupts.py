@@ -20,6 +20,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base.concurrency import tick
 from qunfs.bounded_dict import BoundedDict
 from qunfs.client.vfs import cheap_lock
 from qunfs.host.proc_files import is_shown, read_within
@@ -123,7 +124,7 @@ async def watch(
     seen: dict[interruptible, tuple[float, float]] = {}
     now = trio.current_time()
     while True:
-        await trio.sleep(min(LOOK_S, soft_timeout_s / 4))
+        await tick(min(LOOK_S, soft_timeout_s / 4))
         dying = await _dying_threads([request for request in _requests.values() if request in seen])
         last = now
         now = trio.current_time()

@@ -1,8 +1,23 @@
-"""Run one function for many items at the same time, under trio."""
+"""Helpers for trio's tasks."""
 
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio
+
+
+def next_tick(period_s: float) -> float:
+    """Return the next multiple of a period on trio's clock.
+
+    Periodic tasks wait for it, so that they wake their process up together.  Waking up costs more than they do.
+    """
+    now = trio.current_time()
+    due = (now // period_s + 1) * period_s
+    return due if due > now else due + period_s  # Rounding may give the tick that has just passed.
+
+
+async def tick(period_s: float) -> None:
+    """Sleep until :func:`next_tick`."""
+    await trio.sleep_until(next_tick(period_s))
 
 
 async def gather[T, R](work: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:

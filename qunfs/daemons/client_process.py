@@ -20,6 +20,7 @@ from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import as_suspect, of_blocks
 from qunfs.admin.health.status_queries import status_through
 from qunfs.admin.session import cancel_on_signal, read_root
+from qunfs.base.concurrency import tick
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
 from qunfs.base.paths import make_logs_private
@@ -220,7 +221,7 @@ async def _keep_local_record(
             share_at = 0.0
         if time.monotonic() >= share_at:
             share_at = math.inf if await proofs.share(core) else time.monotonic() + _SHARE_AGAIN_S
-        await trio.sleep(RECORD_SECONDS)
+        await tick(RECORD_SECONDS)
 
 
 def _follow_move(directory: Path, *clients: QuClient | BlockClient | None) -> None:

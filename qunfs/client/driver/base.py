@@ -39,6 +39,7 @@ from typing import Any, Final
 
 import trio
 
+from qunfs.base.concurrency import next_tick, tick
 from qunfs.client.driver import busy_polling
 from qunfs.client.driver.interface import ClientStateMachine
 from qunfs.client.driver.redial import RedialSchedule
@@ -602,7 +603,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         """Sleep until a socket is readable, or a timer or a connection attempt is due."""
         due = self._client.next_tick()
         now = time.monotonic()
-        wait = min(_PUMP_MAX_S, self._redial.next_due() - now)
+        wait = min(next_tick(_PUMP_MAX_S) - trio.current_time(), self._redial.next_due() - now)
         if due is not None:
             wait = min(wait, due - now)
         self._sleeps_until = now + wait
@@ -633,7 +634,7 @@ class ClientNetworkDriver[M: ClientStateMachine](ABC):
         who = f"client {self._principal.name}"
         watcher = ConfigWatcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new), is_client=True)
         while not self._is_left_behind:
-            await trio.sleep(LOOK_S if self._cluster.resize is None else _RESIZE_POLL_S)
+            await tick(LOOK_S if self._cluster.resize is None else _RESIZE_POLL_S)
             if watcher.is_due(self._cluster):
                 await trio.to_thread.run_sync(watcher.reload, self._cluster)
             self._fail_if_refused()  # After the reload, since the file may have had new keys for this client.

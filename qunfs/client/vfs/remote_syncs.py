@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from qunfs.base.concurrency import tick
 from qunfs.client.driver.client import QuClient
 from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.content_versions import SYNCED, number_of
@@ -99,7 +100,7 @@ async def answer_requests(core: QuClient, store: ContentStore, write_back: Write
     pause = _PAUSE_MAX_S
     while True:
         number = cuts.run.number
-        await trio.sleep(pause)
+        await tick(pause)
         pause = _longer(pause)
         # A mount that works alone pays for no polls.  In a folder in doubt, a killed run may have used higher numbers.
         is_busy_alone = cuts.run.number != number and write_back.lease()

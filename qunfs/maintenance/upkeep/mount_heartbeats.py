@@ -19,7 +19,7 @@ from msgspec import structs
 
 import qunfs
 from qunfs.base import records
-from qunfs.base.concurrency import gather
+from qunfs.base.concurrency import gather, tick
 from qunfs.base.exception_groups import ungrouped
 from qunfs.base.records import Natural
 from qunfs.client.driver.client import QuClient
@@ -104,8 +104,8 @@ async def _publish(core: QuClient, record: Callable[[], MountRecord]) -> None:
         await notices.post(core.registers(), _register(client, place), client, heartbeat)
         with trio.move_on_after(RENEW_S):
             await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
-            while place == before and core.cluster is cluster and _urgent_fields(record()) == _urgent_fields(reported):  # noqa: ASYNC110
-                await trio.sleep(LOOK_S)
+            while place == before and core.cluster is cluster and _urgent_fields(record()) == _urgent_fields(reported):
+                await tick(LOOK_S)
 
 
 def _urgent_fields(record: MountRecord) -> object:
