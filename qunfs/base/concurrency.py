@@ -11,8 +11,10 @@ def next_tick(period_s: float) -> float:
     Periodic tasks wait for it, so that they wake their process up together.  Waking up costs more than they do.
     """
     now = trio.current_time()
-    due = (now // period_s + 1) * period_s
-    return due if due > now else due + period_s  # Rounding may give the tick that has just passed.
+    count = now // period_s + 1
+    if count * period_s <= now:  # Rounding has given the tick that has just passed.
+        count += 1
+    return count * period_s
 
 
 async def tick(period_s: float) -> None:
