@@ -1,5 +1,6 @@
 """Run a command's jobs on its cells, and hand the rows to its outputs."""
 
+from contextlib import suppress
 from dataclasses import replace
 
 import typer
@@ -36,7 +37,8 @@ def run(context: typer.Context, workload: str, *groups: Group, plan: Plan | None
         try:
             scheduler.measure(groups)
         except Interrupted:
-            outputs.finish_early(rows(), scheduler.missed)
+            with suppress(OSError):  # After SIGHUP the terminal may be gone.
+                outputs.finish_early(rows(), scheduler.missed)
             raise
         if not scheduler.rows:
             raise LocalError("nothing was measured: make the runs longer, so that the faults can strike")

@@ -4,6 +4,7 @@ So a test need not hit the 30 ms in which they are unsent.  The mount also queue
 reader, and publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has its constants built in.
 """
 
+import math
 import os
 import sys
 from contextlib import nullcontext
@@ -27,7 +28,7 @@ if __name__ == "__main__":
             "qunfs.client.delegation.write_back_sender.DRAIN_S", 3600.0
         ),  # or a busy machine's slow chains would stop the gathering
         patch("qunfs.client.vfs.write_back.DRAIN_S", 3600.0),
-        patch("qunfs.client.vfs.layer.COMMIT_EVERY_S", 3600.0),
+        patch("qunfs.client.vfs.layer.COMMIT_EVERY_S", math.inf),
         patch("qunfs.client.delegation.lease_lifecycle.PAUSE_FIRST_S", 0.0),
         patch("qunfs.client.delegation.lease_lifecycle.UPDATES_BEFORE", 1),
         patch.multiple("qunfs.client.delegation.lease_lifecycle", THROUGH_FIRST=1, THROUGH_MAX=1),

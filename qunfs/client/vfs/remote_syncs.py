@@ -59,6 +59,7 @@ class RemoteSyncs:
         version = file.generation
         deadline = trio.current_time() + WAIT_S
         pause = 0.0
+        has_asked = False
         while not is_known_synced(version, 0, ()):
             record = await self._record_of(file)
             mark = record.mark if record else 0
@@ -71,7 +72,8 @@ class RemoteSyncs:
                 return _refuse(file, record, "a power cut may have lost its bytes", "check and sync it there")
             if (record and record.is_unmounted) or self._silent.get(file.store) == mark:
                 return _refuse(file, record, "it is not known to be synced", "mount that folder again")
-            if record and not pause:
+            if record and not has_asked:
+                has_asked = True
                 await self._ask(who, obj, file.store, record.client, version)
             pause = _longer(pause)
             with may_give_up():
@@ -100,7 +102,7 @@ async def answer_requests(core: QuClient, store: ContentStore, write_back: Write
     pause = _PAUSE_MAX_S
     while True:
         number = cuts.run.number
-        await tick(pause)
+        await (tick(pause) if pause == _PAUSE_MAX_S else trio.sleep(pause))
         pause = _longer(pause)
         # A mount that works alone pays for no polls.  In a folder in doubt, a killed run may have used higher numbers.
         is_busy_alone = cuts.run.number != number and write_back.lease()

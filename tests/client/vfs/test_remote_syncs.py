@@ -177,6 +177,14 @@ async def test_a_silent_writer_is_awaited_once_until_it_is_back(pair):
     assert await pair.outcome() == (False, pytest.approx(WAIT_S, abs=1))
 
 
+async def test_a_writer_whose_record_appears_late_is_still_asked(pair, nursery):
+    nursery.start_soon(pair.outcome)
+    await trio.sleep(1)
+    await pair.publish()
+    await trio.sleep(1)
+    assert await read_wanted_mark(pair.registers, pair.store.identity) == number_of(pair.version)
+
+
 async def test_a_folder_without_a_record_protects_the_target_until_it_is_mounted(pair):
     assert await pair.outcome() == (False, pytest.approx(WAIT_S, abs=1))
     assert await pair.outcome() == (False, 0)
