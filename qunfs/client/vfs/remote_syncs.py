@@ -102,7 +102,10 @@ async def answer_requests(core: QuClient, store: ContentStore, write_back: Write
     pause = _PAUSE_MAX_S
     while True:
         number = cuts.run.number
-        await (tick(pause) if pause == _PAUSE_MAX_S else trio.sleep(pause))
+        if pause == _PAUSE_MAX_S:
+            await tick(pause)
+        else:
+            await trio.sleep(pause)
         pause = _longer(pause)
         # A mount that works alone pays for no polls.  In a folder in doubt, a killed run may have used higher numbers.
         is_busy_alone = cuts.run.number != number and write_back.lease()
